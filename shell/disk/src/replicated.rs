@@ -19,6 +19,17 @@ pub trait ReplicatedFiles: Debug + Send + Sync {
     /// Reads up to `length` bytes; fewer only at the end of the file.
     fn read(&self, name: FileName, offset: u64, length: u32) -> Result<Bytes, IoError>;
 
+    /// Like [`ReplicatedFiles::read`], but returns `None` while the content is damaged and a member that
+    /// may have it intact is away. The caller repeats the read later.
+    fn read_or_defer(
+        &self,
+        name: FileName,
+        offset: u64,
+        length: u32,
+    ) -> Result<Option<Bytes>, IoError> {
+        self.read(name, offset, length).map(Some)
+    }
+
     /// Runs one operation to its end.
     fn run(&self, op: DiskOp) -> IoResult;
 

@@ -20,6 +20,7 @@ mod clients;
 mod console;
 mod database;
 mod definitions;
+mod deployment;
 mod directory;
 mod erased;
 mod exchanges;
@@ -67,6 +68,7 @@ mod users;
 pub mod values;
 mod vhosts;
 
+pub use accept::RelayedClients;
 pub use database::{LeaseHolder, NodeAnswers};
 pub use definitions::{DefinitionsFile, ImportError, check_definitions, check_rabbitmq_outline};
 pub use directory::{BackupError, BackupStream, DataDirectory};

@@ -29,8 +29,8 @@ pub trait ReplicaSet: Send + Sync {
     /// Returns the active alarms of the set.
     fn alarms(&self) -> Vec<Alarm>;
 
-    /// Returns whether this member serves the clients with a valid lease, or relays them to one
-    /// that does.
+    /// Returns whether this member serves the clients, or relays them and could stand in for any other
+    /// member.
     fn is_ready(&self) -> bool;
 
     /// Returns whether this member serves the clients, and no other can be leading.
@@ -39,12 +39,12 @@ pub trait ReplicaSet: Send + Sync {
     /// Returns whether another member serves the clients, so that requests are to be forwarded.
     fn has_other_leader(&self) -> bool;
 
-    /// Returns whether the set is known to have users, even if this member lacks them so far.
-    fn has_users(&self) -> bool;
+    /// Returns whether the set has users, or this member cannot rule that out yet.
+    fn may_have_users(&self) -> bool;
 
-    /// Returns the client behind a connection, if another member has relayed it. The server calls
-    /// this at once for every accepted HTTP and HTTPS connection, with its peer address.
-    fn take_origin(&self, source: SocketAddr) -> Option<RelayedClient>;
+    /// Has the other members reload their configuration. Returns the name of each, with the settings
+    /// that need a restart there or with why it has not reloaded. May block for seconds.
+    fn reload_others(&self) -> Vec<(String, Result<Vec<String>, String>)>;
 
     /// Opens a connection to the leader's plain HTTP listener on behalf of a client.
     fn connect_to_leader(&self, client: RelayedClient) -> Connecting<'_>;
@@ -70,7 +70,7 @@ pub struct RelayedClient {
 /// An operator's change to a replica set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReplicaCommand {
-    /// Adds a member. Returns when that is committed.
+    /// Adds a member, or changes its address. Returns when that is committed.
     Add {
         /// The member's name.
         name: String,
@@ -87,6 +87,8 @@ pub enum ReplicaCommand {
         /// The next leader, if the operator has chosen one.
         to: Option<String>,
     },
+    /// Sets the damaged messages aside for which queues wait.
+    SkipDamage,
     /// Turns the leader into a single broker. Returns at once, and the broker then shuts down
     /// gracefully.
     Dissolve,
@@ -99,10 +101,26 @@ pub(crate) fn no_leader() -> Problem {
     Problem::unavailable("no-leader", detail)
 }
 
-/// Fails unless a client that connects to this member is served.
-pub(crate) fn check_ready(app: &App, set: &dyn ReplicaSet) -> Result<(), Problem> {
+/// Fails unless a client that connects to this member is served. Unless `accepts_relay` is set, the
+/// member must also count toward the majority, so that a rolling restart can go on.
+pub(crate) fn check_ready(
+    app: &App,
+    set: &dyn ReplicaSet,
+    accepts_relay: bool,
+) -> Result<(), Problem> {
     match app.node.phase() {
         Phase::Standby | Phase::Ready if set.is_ready() => Ok(()),
+        Phase::Standby if set.has_other_leader() && accepts_relay => Ok(()),
+        Phase::Standby if set.has_other_leader() => {
+            let detail = "this member relays clients, but does not count toward the majority yet; see \
+                          `packhorse replica status`";
+            Err(Problem::unavailable("catching-up", detail))
+        }
+        Phase::Ready if set.serves() => {
+            let detail = "no majority of the members stores changes, so nothing is confirmed; see \
+                          `packhorse replica status`";
+            Err(Problem::unavailable("catching-up", detail))
+        }
         Phase::Standby | Phase::Ready => Err(no_leader()),
         Phase::Stopping => Err(Problem::unavailable("stopping", "the broker is stopping")),
         Phase::Recovering | Phase::Failed(_) => ready(app),
@@ -161,7 +179,8 @@ impl Arguments for MemberArguments {
 
 /// Add a member to the replica set
 ///
-/// The member can then be started with an empty data directory.
+/// The member can then be started with an empty data directory. For a member that the set has and that
+/// is down, this changes the address.
 #[cfg_attr(test, utoipa::path(
     post, path = "/api/v1/replicas/members",
     request_body = MemberArguments,
@@ -233,6 +252,24 @@ pub(crate) async fn hand_over(
 
     execute(set, ReplicaCommand::HandOver { to }).await?;
     Ok((StatusCode::ACCEPTED, Json(before)))
+}
+
+/// Set damaged messages aside
+///
+/// Their queues then no longer wait for a member that may have them intact.
+#[cfg_attr(test, utoipa::path(
+    post, path = "/api/v1/replicas/skip-damage",
+    responses((status = 200, body = ReplicaSetStatus, description = "The queues continue"))
+))]
+pub(crate) async fn skip_damage(
+    State(app): Shared,
+    request: ApiRequest,
+) -> Answer<ReplicaSetStatus> {
+    request.query.allow(&[])?;
+    let set = require_leader(&app)?;
+
+    execute(set, ReplicaCommand::SkipDamage).await?;
+    Ok(Json(set.status()))
 }
 
 /// Dissolve the replica set

@@ -225,6 +225,7 @@ routes! {
         POST "/replicas/members" Admin => replicas::add_member;
         DELETE "/replicas/members/{name}" Admin => replicas::remove_member;
         POST "/replicas/hand-over" Admin => replicas::hand_over;
+        POST "/replicas/skip-damage" Admin => replicas::skip_damage;
         POST "/replicas/dissolve" Admin => replicas::dissolve;
     }
 

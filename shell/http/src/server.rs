@@ -1,6 +1,6 @@
 //! The HTTP thread: accepts connections, enforces their limits, and shuts down gracefully.
 
-use crate::accept::{Accepted, Acceptor};
+use crate::accept::{Acceptor, RelayedClients};
 use crate::api::App;
 use crate::monitored::{Layer, Monitored};
 use crate::replicas::forward::{self, Arrival};
@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 
@@ -67,6 +67,7 @@ const HEAD_BYTES: usize = 32 << 10;
 pub struct Server {
     thread: std::thread::JoinHandle<()>,
     stop: watch::Sender<bool>,
+    relayed: RelayedClients,
 }
 
 impl Server {
@@ -105,9 +106,11 @@ impl Server {
             None => None,
         };
 
+        let (sender, relayed) = tokio::sync::mpsc::unbounded_channel();
         let acceptor = Acceptor {
             plain: adopt(listener)?,
             https,
+            relayed,
         };
         let (stop, stopped) = watch::channel(false);
         let app = Arc::new(App { gateway, node });
@@ -119,7 +122,16 @@ impl Server {
         let thread = std::thread::Builder::new()
             .name("http".into())
             .spawn(serve)?;
-        Ok(Server { thread, stop })
+        Ok(Server {
+            thread,
+            stop,
+            relayed: RelayedClients(sender),
+        })
+    }
+
+    /// Returns what takes the connections that other members of a replica set relay.
+    pub fn relayed_clients(&self) -> RelayedClients {
+        self.relayed.clone()
     }
 
     /// Stops accepting requests, and waits for the thread to end. Running requests may continue for
@@ -133,7 +145,7 @@ impl Server {
 
 /// Starts the background tasks, and serves connections until the server stops.
 async fn accept(
-    acceptor: Acceptor,
+    mut acceptor: Acceptor,
     app: Arc<App>,
     limits: HttpLimits,
     mut stopped: watch::Receiver<bool>,
@@ -148,6 +160,7 @@ async fn accept(
     let console = console::start(app, service, limits.request);
     let router = console.fallback_service(rabbitmq.fallback_service(api));
     let router = forward::around(router, Arc::clone(&node), limits);
+    let router = console::explain_missing_leader(router, Arc::clone(&node));
 
     let mut slots = Slots::new(limits.connections);
     loop {
@@ -155,24 +168,18 @@ async fn accept(
             accepted = acceptor.accept(&mut slots, &node) => accepted,
             _ = stopped.changed() => break,
         };
-        let Some(Accepted {
-            stream,
-            arrival,
-            tls,
-            slot,
-        }) = accepted
-        else {
+        let Some((new, slot)) = accepted else {
             continue;
         };
 
         // Without users nobody logs in, so a missing login is no reason for eviction.
-        if !arrival.client.is_encrypted && node.access().is_open() {
+        if !new.arrival.client.is_encrypted && node.access().is_open() {
             slot.keep();
         }
 
         let slot = Arc::new(slot);
         let connection = Connection {
-            arrival,
+            arrival: new.arrival,
             slot: Arc::clone(&slot),
             router: router.clone(),
             limits,
@@ -182,7 +189,7 @@ async fn accept(
             tokio::select! {
                 biased;
                 () = slot.evicted() => {}
-                () = connection.run(stream, tls) => {}
+                () = connection.run(new.stream, new.tls) => {}
             }
         });
     }
@@ -205,7 +212,7 @@ struct Connection {
 }
 
 impl Connection {
-    async fn run(self, stream: TcpStream, tls: Option<TlsAcceptor>) {
+    async fn run(self, stream: Box<dyn Stream>, tls: Option<TlsAcceptor>) {
         let peer = self.arrival.client.peer;
         let layer = if tls.is_some() {
             Layer::Tls

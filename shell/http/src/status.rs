@@ -38,11 +38,15 @@ pub(crate) async fn healthz(State(app): Shared) -> Answer<Health> {
 /// Check readiness
 #[cfg_attr(test, utoipa::path(
     get, path = "/readyz",
-    params(("standby" = Option<String>, Query, description = "With `ok`, a standby counts as ready")),
-    responses((status = 200, body = Health, description = "Recovery is complete, all listeners are open, and a node has joined its cluster. A member of a replica set leads, or relays to the leader"))
+    params(
+        ("standby" = Option<String>, Query, description = "With `ok`, a standby counts as ready"),
+        ("relay" = Option<String>, Query, description = "With `ok`, a member of a replica set that only relays counts as ready"),
+    ),
+    responses((status = 200, body = Health, description = "Recovery is complete, all listeners are open, and a node has joined its cluster. A member of a replica set leads, or votes and has caught up"))
 ))]
 pub(crate) async fn readyz(State(app): Shared, query: Parameters) -> Answer<Health> {
     let accepts_standby = query.get("standby").is_some_and(|value| value == "ok");
+    let accepts_relay = query.get("relay").is_some_and(|value| value == "ok");
     let status = match app.node.phase() {
         Phase::Standby if accepts_standby => "standby",
         Phase::Ready if app.node.is_suspended() => {
@@ -53,7 +57,7 @@ pub(crate) async fn readyz(State(app): Shared, query: Parameters) -> Answer<Heal
         Phase::Stopping => return Err(Problem::unavailable("stopping", "the broker is stopping")),
         _ => {
             match app.node.replica_set() {
-                Some(set) => replicas::check_ready(&app, set.as_ref())?,
+                Some(set) => replicas::check_ready(&app, set.as_ref(), accepts_relay)?,
                 None => network::check_ready(&app).await?,
             }
             "ready"
@@ -129,6 +133,7 @@ pub(crate) async fn status(State(app): Shared) -> Answer<Status> {
         database: node.database.get().cloned(),
         redundancy: node.redundancy().map(|(_, redundancy)| redundancy),
         replica_set: node.replica_set().map(|set| set.status()),
+        deployment: crate::deployment::describe(&app).await.ok(),
         transactions: crate::transactions::statistics(report.transactions),
         blocked: crate::clients::blocked_producers(&report.blocked),
         alarms: report

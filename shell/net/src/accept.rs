@@ -3,7 +3,7 @@
 
 use crate::reactor::listener_token;
 use crate::transport::{Tcp, endpoint};
-use crate::{Bound, Ends, Host, Listener};
+use crate::{Bound, Host, Listener};
 use mio::{Interest, Registry};
 use packhorse_broker::{Endpoint, Level};
 use packhorse_model::{Now, ShardId};
@@ -165,11 +165,8 @@ impl Acceptor {
                 budget -= 1;
 
                 match self.listeners[index].socket.accept() {
-                    Ok((stream, source)) => {
-                        let Ends { peer, local } = host.relayed_ends(source).unwrap_or(Ends {
-                            peer: source,
-                            local: stream.local_addr().unwrap_or(self.listeners[index].address),
-                        });
+                    Ok((stream, peer)) => {
+                        let local = stream.local_addr().unwrap_or(self.listeners[index].address);
                         let endpoint = endpoint(peer, local);
                         is_crowded = on_incoming(Incoming {
                             tcp: Tcp::new(stream),

@@ -1,5 +1,5 @@
 //! The thread that accepts all but plain AMQP connections, and hands each to a shard once its
-//! handshakes are complete.
+//! handshakes are complete. It also takes the clients that other members of a replica set relay.
 //!
 //! Shards therefore do no public-key cryptography. A burst of connections waits in the listeners'
 //! backlogs.
@@ -8,13 +8,14 @@ use crate::accept::{Acceptor, Incoming, LogThrottle};
 use crate::admission::{Admission, Distributor, GRACE_US, RECHECK_US};
 use crate::handshake::{Handshake, Layers};
 use crate::reactor::{CONNECTION_TOKENS, WAKER};
-use crate::{Host, Listener};
-use mio::event::Event;
-use mio::{Events, Poll, Token, Waker};
+use crate::transport::{Tcp, Transport, endpoint};
+use crate::{Host, Listener, Mailbox, Pipe, Post};
+use mio::{Events, Poll, Token};
 use packhorse_broker::{Endpoint, Greeting};
 use packhorse_tls::Pending;
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
+use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,9 +44,23 @@ impl HandshakeLimits {
     }
 }
 
+/// A client of another member of a replica set.
+pub struct Relayed {
+    /// That member's name.
+    pub member: Arc<str>,
+    /// The client's address.
+    pub peer: SocketAddr,
+    /// The address that it has connected to.
+    pub local: SocketAddr,
+    /// The handshakes of that listener.
+    pub layers: Layers,
+    /// The client's bytes.
+    pub pipe: Box<dyn Pipe>,
+}
+
 /// A handle to the thread.
 pub struct Handshaker {
-    stop: Waker,
+    mailbox: Arc<Mailbox>,
     thread: std::thread::JoinHandle<()>,
 }
 
@@ -58,7 +73,7 @@ impl Handshaker {
         host: Arc<impl Host>,
     ) -> io::Result<Handshaker> {
         let poll = Poll::new()?;
-        let stop = Waker::new(poll.registry(), WAKER)?;
+        let mailbox = Mailbox::new(&poll)?;
         let (listeners, layers) = listeners.into_iter().unzip();
         let mut acceptor = Acceptor::default();
         acceptor.serve(listeners, poll.registry())?;
@@ -66,6 +81,7 @@ impl Handshaker {
         let distributor = Distributor::new(admission, limits.connections);
         let worker = Worker {
             poll,
+            mailbox: Arc::clone(&mailbox),
             layers,
             distributor,
             limits,
@@ -78,21 +94,26 @@ impl Handshaker {
         let thread = std::thread::Builder::new()
             .name("handshakes".into())
             .spawn(move || worker.run(acceptor))?;
-        Ok(Handshaker { stop, thread })
+        Ok(Handshaker { mailbox, thread })
+    }
+
+    /// Returns where to post [`Post::Relayed`].
+    pub fn mailbox(&self) -> Arc<Mailbox> {
+        Arc::clone(&self.mailbox)
     }
 
     /// Closes the listeners and the unfinished connections, and waits for the thread.
     pub fn stop(self) {
-        if self.stop.wake().is_ok() {
-            // A panic in the thread has been reported already.
-            let _ = self.thread.join();
-        }
+        self.mailbox.post(Post::Stop);
+        // A panic in the thread has been reported already.
+        let _ = self.thread.join();
     }
 }
 
 /// A handshake in progress.
 struct Unfinished {
     handshake: Handshake,
+    relayed_by: Option<Arc<str>>,
     /// When the connection was accepted, in monotonic µs.
     started_us: u64,
 }
@@ -100,6 +121,7 @@ struct Unfinished {
 /// The state of the handshake thread.
 struct Worker<H> {
     poll: Poll,
+    mailbox: Arc<Mailbox>,
     /// In the order of the listeners.
     layers: Vec<Layers>,
     distributor: Distributor,
@@ -115,12 +137,16 @@ struct Worker<H> {
 impl<H: Host> Worker<H> {
     fn run(mut self, mut acceptor: Acceptor) {
         let mut events = Events::with_capacity(1024);
+        let mut posts = Vec::new();
         let host = Arc::clone(&self.host);
         loop {
             let deadlines = [self.expire(), acceptor.next_deadline()];
             let due = deadlines.into_iter().flatten().min();
-            let timeout =
-                due.map(|due| Duration::from_micros(due.saturating_sub(host.now().mono_us)));
+            let timeout = if self.mailbox.try_sleep() {
+                due.map(|due| Duration::from_micros(due.saturating_sub(host.now().mono_us)))
+            } else {
+                Some(Duration::ZERO)
+            };
             if let Err(error) = self.poll.poll(&mut events, timeout) {
                 assert_eq!(
                     error.kind(),
@@ -131,9 +157,19 @@ impl<H: Host> Worker<H> {
 
             for event in &events {
                 match event.token() {
-                    WAKER => return,
+                    WAKER => {}
                     Token(id) if id > CONNECTION_TOKENS => acceptor.ready = true,
-                    Token(id) => self.advance(id, event),
+                    Token(id) => self.advance(id, |transport| transport.on_event(event)),
+                }
+            }
+
+            self.mailbox.take(&mut posts);
+            for post in posts.drain(..) {
+                match post {
+                    Post::Relayed(relayed) => self.begin_relayed(*relayed),
+                    Post::Ready(id) => self.advance(id as usize, Transport::on_pipe_ready),
+                    Post::Stop => return,
+                    _ => unreachable!("the other posts are for shards"),
                 }
             }
 
@@ -143,16 +179,27 @@ impl<H: Host> Worker<H> {
                 &*host,
                 self.distributor.is_crowded(),
                 |incoming| {
-                    self.begin(incoming);
+                    let layers = self.layers[incoming.listener].clone();
+                    self.begin(incoming, layers, None);
                     self.distributor.is_crowded()
                 },
             );
         }
     }
 
+    fn begin_relayed(&mut self, relayed: Relayed) {
+        let incoming = Incoming {
+            tcp: Tcp::relayed(relayed.pipe),
+            peer: relayed.peer,
+            endpoint: endpoint(relayed.peer, relayed.local),
+            listener: self.layers.len(),
+        };
+        self.begin(incoming, relayed.layers, Some(relayed.member));
+    }
+
     /// Starts the handshakes of a new connection. At a limit, it first drops an unfinished one.
-    fn begin(&mut self, incoming: Incoming) {
-        let Incoming { peer, listener, .. } = incoming;
+    fn begin(&mut self, incoming: Incoming, layers: Layers, relayed_by: Option<Arc<str>>) {
+        let peer = incoming.peer;
 
         let count = self.pending.count();
         let lacks_slot =
@@ -173,14 +220,15 @@ impl<H: Host> Worker<H> {
 
         self.last_id += 1;
         // These fail only when the system is out of memory. Dropping the socket closes it.
-        if let Ok(mut handshake) = Handshake::new(incoming, slot, self.layers[listener].clone())
+        if let Ok(mut handshake) = Handshake::new(incoming, slot, layers)
             && handshake
                 .transport
-                .register(self.poll.registry(), Token(self.last_id))
+                .register(self.poll.registry(), &self.mailbox, Token(self.last_id))
                 .is_ok()
         {
             let unfinished = Unfinished {
                 handshake,
+                relayed_by,
                 started_us: self.host.now().mono_us,
             };
             self.pending.insert(self.last_id, peer.ip(), unfinished);
@@ -188,11 +236,11 @@ impl<H: Host> Worker<H> {
     }
 
     /// Continues a handshake after a readiness event, and passes a finished connection to a shard.
-    fn advance(&mut self, id: usize, event: &Event) {
+    fn advance(&mut self, id: usize, note_readiness: impl FnOnce(&mut Transport)) {
         let Some(Unfinished { handshake, .. }) = self.pending.get_mut(id) else {
             return;
         };
-        handshake.transport.on_event(event);
+        note_readiness(&mut handshake.transport);
 
         let progress = catch_unwind(AssertUnwindSafe(|| handshake.advance()));
         let progress = progress.unwrap_or_else(|_| {
@@ -210,10 +258,15 @@ impl<H: Host> Worker<H> {
             return;
         }
 
-        let handshake = self.pending.remove(id).expect("found above").handshake;
+        let Unfinished {
+            handshake,
+            relayed_by,
+            ..
+        } = self.pending.remove(id).expect("found above");
         match result {
             Ok(()) => {
-                let (socket, security) = handshake.finish();
+                let (socket, mut security) = handshake.finish();
+                security.relayed_by = relayed_by;
                 self.distributor.deal(socket, Some(security));
             }
             // A peer that leaves without sending anything, as a health check does, is not logged.

@@ -27,11 +27,12 @@ mod upgrade;
 
 pub use admission::Admission;
 pub use handshake::Layers;
-pub use handshaker::{HandshakeLimits, Handshaker};
+pub use handshaker::{HandshakeLimits, Handshaker, Relayed};
 pub use listen::{Bound, Listener};
-pub use machine::{Ends, Host, Machine};
+pub use machine::{Host, Machine};
 pub use mailbox::{Mailbox, Post, ShardPoll, shard_polls};
 pub use proxy::TrustedProxies;
 pub use reactor::{Limits, Reactor};
 pub use released_names::*;
+pub use transport::{Pipe, tune_socket};
 pub use upgrade::WebSocketOptions;

@@ -19,6 +19,16 @@ pub struct Bound {
 impl Bound {
     /// Binds. Port 0 picks a free one.
     pub fn bind(address: SocketAddr) -> io::Result<Bound> {
+        let bound = Bound::bind_as_given(address)?;
+        if address.port() != 0 {
+            return Ok(bound);
+        }
+
+        // A socket keeps its port through `refuse` only if it has asked for it by number.
+        Bound::bind_as_given(bound.address).or(Ok(bound))
+    }
+
+    fn bind_as_given(address: SocketAddr) -> io::Result<Bound> {
         let socket = Socket::new(
             Domain::for_address(address),
             Type::STREAM,
@@ -57,6 +67,16 @@ impl Bound {
     pub fn lend(&self) -> io::Result<std::net::TcpListener> {
         self.socket.listen(BACKLOG)?;
         Ok(self.socket.try_clone()?.into())
+    }
+
+    /// Has new connections refused after [`Bound::lend`], or lets them in again. Refusing needs Linux.
+    pub fn refuse(&self, is_refusing: bool) -> io::Result<()> {
+        if !is_refusing {
+            return self.socket.listen(BACKLOG);
+        }
+
+        let _ = self.socket.shutdown(std::net::Shutdown::Read);
+        Ok(())
     }
 
     /// Starts listening, and returns a blocking listener.

@@ -5,7 +5,6 @@ use packhorse_broker::{ConnectionMove, Effect, Forward, Input, Level, LoginCheck
 use packhorse_catalog::log::LogRequest;
 use packhorse_model::{ConnectionId, Now, ShardId};
 use std::io::IoSlice;
-use std::net::SocketAddr;
 use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 
@@ -47,15 +46,6 @@ pub trait Machine {
     }
 }
 
-/// The addresses of a connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Ends {
-    /// The client's address.
-    pub peer: SocketAddr,
-    /// The address that it has connected to.
-    pub local: SocketAddr,
-}
-
 /// The process around the reactors. Its methods run on shard threads, so they must not block.
 pub trait Host: Send + Sync + 'static {
     /// Reads the monotonic clock and the wall clock.
@@ -88,18 +78,6 @@ pub trait Host: Send + Sync + 'static {
     /// before any output. It may block until the answer is known.
     fn may_serve(&self) -> bool {
         true
-    }
-
-    /// Returns the ends of a client's own connection, if one that was just accepted from `source`
-    /// only relays it.
-    fn relayed_ends(&self, _source: SocketAddr) -> Option<Ends> {
-        None
-    }
-
-    /// Returns whether a socket's input has ended because of the process that relays it, and not
-    /// because of its client.
-    fn is_relay_interrupted(&self, _socket: BorrowedFd<'_>) -> bool {
-        false
     }
 
     /// Returns how many bytes a socket has taken and not sent, or 0 if that is unknown.

@@ -28,6 +28,10 @@ pub enum Post {
     Dialed(Box<crate::dial::Dialed>),
     /// The socket of a connection that has moved to this shard.
     Moved(Box<Moved>),
+    /// A client that another member of a replica set relays (the handshake thread).
+    Relayed(Box<crate::Relayed>),
+    /// The pipe of this connection may have input or room.
+    Ready(u64),
     /// Mail from another shard.
     Mail(Box<Mail>),
     /// A command of an operator.
@@ -67,6 +71,16 @@ pub struct Mailbox {
 }
 
 impl Mailbox {
+    /// Creates the mailbox of the thread that waits in `poll`.
+    pub(crate) fn new(poll: &Poll) -> io::Result<Arc<Mailbox>> {
+        Ok(Arc::new(Mailbox {
+            posts: Mutex::default(),
+            waker: Waker::new(poll.registry(), crate::reactor::WAKER)?,
+            state: AWAKE.into(),
+            turns: 0.into(),
+        }))
+    }
+
     /// Adds a post, and wakes the shard.
     pub fn post(&self, post: Post) {
         self.lock().push(post);
@@ -155,13 +169,7 @@ pub fn shard_polls(shards: u16) -> io::Result<Vec<ShardPoll>> {
     let mut mailboxes = Vec::new();
     for _ in 0..shards {
         let poll = Poll::new()?;
-        let waker = Waker::new(poll.registry(), crate::reactor::WAKER)?;
-        mailboxes.push(Arc::new(Mailbox {
-            posts: Mutex::default(),
-            waker,
-            state: AWAKE.into(),
-            turns: 0.into(),
-        }));
+        mailboxes.push(Mailbox::new(&poll)?);
         polls.push(poll);
     }
 

@@ -7,6 +7,7 @@
 
 mod eviction;
 mod placement;
+mod relayed;
 mod suspension;
 
 use crate::accept::{Acceptor, Incoming};
@@ -313,7 +314,8 @@ impl<M: Machine, H: Host> Reactor<M, H> {
     fn report_resets(&mut self, first: usize, now: Now) {
         for ending in &self.ending[first..] {
             if let Some(connection) = self.connections.get_mut(&ending.id) {
-                let unsent = self.host.unsent_bytes(connection.transport.descriptor());
+                let socket = connection.transport.descriptor();
+                let unsent = socket.map_or(0, |socket| self.host.unsent_bytes(socket));
                 self.machine.discarded(ConnectionId(ending.id), unsent);
             }
 
@@ -410,6 +412,8 @@ impl<M: Machine, H: Host> Reactor<M, H> {
                 Post::Accepted(accepted) => self.on_accepted(*accepted, now),
                 Post::Dialed(dialed) => self.on_dialed(*dialed, now),
                 Post::Moved(moved) => self.on_moved(*moved, now),
+                Post::Ready(id) => self.on_pipe_ready(id, now),
+                Post::Relayed(_) => unreachable!("it is for the handshake thread"),
 
                 Post::Mail(mail) => self
                     .machine
@@ -492,9 +496,10 @@ impl<M: Machine, H: Host> Reactor<M, H> {
     /// Adds a connection to the poll. This fails, and closes the socket, when the system is out of
     /// memory.
     fn watch(&mut self, id: u64, mut connection: Connection) -> io::Result<()> {
+        let mailbox = &self.mailboxes[usize::from(self.shard.0)];
         connection
             .transport
-            .register(self.poll.registry(), Token(id as usize))?;
+            .register(self.poll.registry(), mailbox, Token(id as usize))?;
 
         // A handshake or another shard may have left input in the transport.
         enqueue(&mut self.ready, id, &mut connection);
@@ -621,14 +626,12 @@ impl<M: Machine, H: Host> Reactor<M, H> {
         match &mut connection.closing {
             None => {
                 let socket = connection.transport.descriptor();
-                let unsent = self.host.unsent_bytes(socket);
+                let unsent = socket.map_or(0, |socket| self.host.unsent_bytes(socket));
                 self.machine.discarded(ConnectionId(id), unsent);
 
-                let how = if self.host.is_relay_interrupted(socket) {
-                    Lost::Suspended
-                } else {
-                    error.map_or(Lost::Eof, Lost::Error)
-                };
+                let how = connection.transport.relay_loss();
+                let how = how.unwrap_or_else(|| error.map_or(Lost::Eof, Lost::Error));
+                let abort = abort && how != Lost::RelayStopping;
                 self.machine.handle(lost(id, how), now, &mut self.effects);
                 self.ending.push(Ending { id, abort });
             }
@@ -666,6 +669,8 @@ impl<M: Machine, H: Host> Reactor<M, H> {
                         connection.paused = paused;
                         if !paused {
                             enqueue(&mut self.ready, id, connection);
+                        } else if connection.transport.relay_loss().is_some() {
+                            self.mailboxes[usize::from(self.shard.0)].post(Post::Ready(id));
                         }
                     }
                 }

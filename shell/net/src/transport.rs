@@ -4,15 +4,20 @@
 //! full; a layered transport such as TLS may hold more bytes in its own buffers. The reactor
 //! therefore asks and never infers.
 
+mod pipe;
 mod tcp;
 mod websocket;
 
+use crate::Mailbox;
 use mio::event::Event;
-use mio::{Interest, Registry, Token};
+use mio::{Registry, Token};
+use packhorse_broker::Lost;
 use packhorse_tls::Session;
+pub use pipe::Pipe;
 use std::io::{self, ErrorKind, IoSlice, Read, Write};
-use std::net::Shutdown;
-use std::os::fd::{AsFd, BorrowedFd};
+use std::os::fd::BorrowedFd;
+use std::sync::Arc;
+pub use tcp::tune_socket;
 pub(crate) use tcp::{Tcp, endpoint};
 pub(crate) use websocket::WebSocket;
 
@@ -32,16 +37,28 @@ impl Transport {
         }
     }
 
-    pub(crate) fn register(&mut self, registry: &Registry, token: Token) -> io::Result<()> {
-        registry.register(
-            &mut self.socket().stream,
-            token,
-            Interest::READABLE | Interest::WRITABLE,
-        )
+    /// A socket reports to `registry`, and a pipe to `mailbox`.
+    pub(crate) fn register(
+        &mut self,
+        registry: &Registry,
+        mailbox: &Arc<Mailbox>,
+        token: Token,
+    ) -> io::Result<()> {
+        self.socket().register(registry, mailbox, token)
     }
 
     pub(crate) fn deregister(&mut self, registry: &Registry) -> io::Result<()> {
-        registry.deregister(&mut self.socket().stream)
+        self.socket().deregister(registry)
+    }
+
+    /// Records a [`Post::Ready`](crate::Post::Ready).
+    pub(crate) fn on_pipe_ready(&mut self) {
+        self.socket().on_pipe_ready();
+    }
+
+    /// Returns why the relay of this connection has ended its input, if it has.
+    pub(crate) fn relay_loss(&mut self) -> Option<Lost> {
+        self.socket().relay_loss()
     }
 
     /// Records a readiness event.
@@ -112,19 +129,19 @@ impl Transport {
         }
     }
 
-    pub(crate) fn descriptor(&mut self) -> BorrowedFd<'_> {
-        self.socket().stream.as_fd()
+    pub(crate) fn descriptor(&mut self) -> Option<BorrowedFd<'_>> {
+        self.socket().descriptor()
     }
 
     /// Ends the outgoing direction of each layer. After `WouldBlock`, call this again when the
     /// transport is writable.
     pub(crate) fn shutdown(&mut self) -> io::Result<()> {
         match self {
-            Transport::Tcp(tcp) => tcp.stream.shutdown(Shutdown::Write),
+            Transport::Tcp(tcp) => tcp.shutdown(),
             Transport::Tls(tcp, session) => {
                 session.close();
                 session.flush(tcp)?;
-                tcp.stream.shutdown(Shutdown::Write)
+                tcp.shutdown()
             }
             Transport::WebSocket(websocket) => websocket.shutdown(),
         }

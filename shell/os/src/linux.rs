@@ -33,6 +33,53 @@ pub fn start_writeback(file: &File, range: Range<u64>) {
     };
 }
 
+/// Returns a file without a name, whose content stays in memory.
+///
+/// # Errors
+/// The process has no descriptor left.
+pub fn anonymous_file() -> io::Result<File> {
+    Ok(rustix::fs::memfd_create("packhorse", rustix::fs::MemfdFlags::CLOEXEC)?.into())
+}
+
+/// Returns a path that runs this very program, even if its file has been replaced.
+pub fn running_program() -> io::Result<std::path::PathBuf> {
+    const RUNNING: &str = "/proc/self/exe";
+
+    // The name of a process follows the path that it was started by.
+    let path = std::env::current_exe()?;
+    let identity = |path: &Path| fs::metadata(path).map(|file| (file.dev(), file.ino())).ok();
+    if identity(&path) == identity(Path::new(RUNNING)) {
+        return Ok(path);
+    }
+    Ok(RUNNING.into())
+}
+
+/// Sets the name that `ps` shows for this process.
+pub fn set_process_name(name: &std::ffi::OsStr) {
+    let _ = fs::write("/proc/self/comm", name.as_encoded_bytes());
+}
+
+/// Makes signals wait, or lets them through again. That holds for this thread, and for a program that
+/// it executes.
+#[expect(unsafe_code, reason = "rustix has no stable wrapper for this call")]
+pub fn hold_signals(signals: &[i32], is_held: bool) {
+    let how = if is_held {
+        libc::SIG_BLOCK
+    } else {
+        libc::SIG_UNBLOCK
+    };
+    let mut set = std::mem::MaybeUninit::<libc::sigset_t>::uninit();
+
+    // SAFETY: `sigemptyset` initializes the set before the other calls read it.
+    unsafe {
+        libc::sigemptyset(set.as_mut_ptr());
+        for signal in signals {
+            libc::sigaddset(set.as_mut_ptr(), *signal);
+        }
+        libc::pthread_sigmask(how, set.as_ptr(), std::ptr::null_mut());
+    }
+}
+
 /// Returns the process that holds the `flock` on a file.
 pub fn lock_holder(file: &File) -> Option<u32> {
     let metadata = file.metadata().ok()?;

@@ -9,6 +9,36 @@ pub fn evict_cached_pages(_: &File) {}
 /// Does nothing.
 pub fn start_writeback(_: &File, _: std::ops::Range<u64>) {}
 
+/// Returns a temporary file that only this user can read, and whose name is removed.
+///
+/// # Errors
+/// It cannot be created.
+pub fn anonymous_file() -> io::Result<File> {
+    use std::os::unix::fs::OpenOptionsExt;
+
+    let path = std::env::temp_dir().join(format!("packhorse-{}", std::process::id()));
+    let mut options = File::options();
+    let file = options
+        .read(true)
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(&path)?;
+    fs::remove_file(path)?;
+    Ok(file)
+}
+
+/// Returns the path of this program, whose file may have been replaced.
+pub fn running_program() -> io::Result<std::path::PathBuf> {
+    std::env::current_exe()
+}
+
+/// Does nothing.
+pub fn set_process_name(_: &std::ffi::OsStr) {}
+
+/// Does nothing.
+pub fn hold_signals(_: &[i32], _: bool) {}
+
 /// Returns `None`: the system does not list lock holders.
 pub fn lock_holder(_: &File) -> Option<u32> {
     None

@@ -20,7 +20,7 @@ use packhorse_journal::{BlockingDisk, Dir, FileName};
 use std::collections::BTreeMap;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, lchown};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -107,7 +107,7 @@ fn ignore_missing(result: io::Result<()>) -> io::Result<()> {
     }
 }
 
-fn sync_dir(path: &Path) -> io::Result<()> {
+pub(crate) fn sync_dir(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
@@ -187,7 +187,11 @@ pub(crate) fn found(
 
     // The manifest comes last, because it makes an empty directory a member's.
     let first = manifest.meta.last_log_id.expect("it has just been set");
-    let (mut log, _) = LogFiles::open(directory.clone(), storage::layout(&*directory, log_bytes))?;
+    let (mut log, _) = LogFiles::open(
+        directory.clone(),
+        storage::layout(&*directory, log_bytes),
+        None,
+    )?;
     log.append(&[Record::Identity(founder), Record::Purge(first)])?;
 
     // Opening the mirror computes the checksums, and flushes what a killed broker has left unflushed.
@@ -304,7 +308,44 @@ pub fn recover(data: &Path, is_dry_run: bool) -> Result<Recovered, End> {
         )));
     }
 
-    let _lock = Lock::take(data)?;
+    let lock = Lock::take(data)?;
+    let recovered = recover_locked(data, is_dry_run);
+    let returned = return_to_owner(data, &fs::metadata(data)?);
+    drop(lock);
+
+    let recovered = recovered?;
+    returned?;
+    Ok(recovered)
+}
+
+/// Gives what root has created below `dir` to the owner of the data directory, as whom the broker runs.
+fn return_to_owner(dir: &Path, owner: &fs::Metadata) -> io::Result<()> {
+    if owner.uid() == 0 {
+        return Ok(());
+    }
+
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        let metadata = entry.metadata()?;
+        if entry.file_name() == "lost+found" {
+            continue;
+        }
+
+        if metadata.is_dir() {
+            return_to_owner(&entry.path(), owner)?;
+        }
+        if metadata.uid() == 0 {
+            match lchown(entry.path(), Some(owner.uid()), Some(owner.gid())) {
+                // This process is not root's, and so has not created it.
+                Err(error) if error.kind() == ErrorKind::PermissionDenied => {}
+                result => result?,
+            }
+        }
+    }
+    Ok(())
+}
+
+fn recover_locked(data: &Path, is_dry_run: bool) -> Result<Recovered, End> {
     let disk: Arc<dyn Disk> = Arc::new(Directory::open(data)?);
     let (log, mirror) = storage::open_parts(&disk, 0, drop)?;
     log.stop();
@@ -319,6 +360,7 @@ pub fn recover(data: &Path, is_dry_run: bool) -> Result<Recovered, End> {
     };
 
     if !is_dry_run {
+        disk.remove(Name::Reserve)?;
         replace_file(&Directory::path_in(data), RECOVERY_MARK, b"")?;
         while mirror.applied() < Some(last.index) {
             let next = mirror.applied().map_or(0, |index| index + 1);

@@ -8,6 +8,7 @@
 use crate::Raft;
 use crate::change::Key;
 use crate::disk::{Name, is_zeros};
+use crate::divergence::{self, LeaderLog};
 use crate::local::Local;
 use crate::machine::decode_manifest;
 use crate::mirror::{Copying, FileEntry, Files, Manifest, Mirror};
@@ -15,9 +16,11 @@ use crate::restore::halve;
 use crate::transport::client::Caller;
 use crate::transport::connection::unexpected;
 use crate::transport::message::{
-    ChunkContent, ChunkRequest, ChunkResponse, Digest, Install, Request, Response, Status,
+    ChunkContent, ChunkRequest, ChunkResponse, Description, Digest, Install, Request, Response,
+    Status,
 };
 use bytes::Bytes;
+use packhorse_consensus::codec::Codec;
 use packhorse_consensus::types::Vote;
 use std::io;
 use std::ops::Range;
@@ -161,9 +164,15 @@ pub(crate) async fn install(
         return Ok(current);
     }
 
-    if let Some(last) = snapshot.meta.last_log_id {
-        local.check_for_divergence(vote.leader_id, last)?;
-    }
+    let mut source = connect_to_leader(local, leader).await?;
+    let description = fetch_description(local, &mut source).await?;
+    let terms = description.map_or_else(Vec::new, |description| description.terms);
+    let log = LeaderLog {
+        leader: vote.leader_id,
+        entries: snapshot.meta.last_log_id.as_slice(),
+        terms: &terms,
+    };
+    divergence::check(local, &log)?;
 
     // Raft ignores a snapshot of what it has committed. The files then stay as they are.
     let committed = raft.with_raft_state(|state| state.local_committed().copied());
@@ -175,11 +184,12 @@ pub(crate) async fn install(
         let users = manifest.values.get(&Key::Users).cloned();
         local.change(|state| state.offered_users = users);
 
-        let copied = copy_files(local, leader, manifest).await;
+        let copied = copy_files(local, source, manifest).await;
         copied.inspect_err(|error| {
             let leader = &leader.name;
             tracing::warn!("cannot copy the journal from member {leader}: {error}; trying again");
         })?;
+        storage.mirror.history().adopt(terms);
     }
 
     let response = raft.install_full_snapshot(vote, snapshot).await;
@@ -213,7 +223,7 @@ impl Drop for EndOfCopy<'_> {
     }
 }
 
-async fn copy_files(local: &Local, leader: &Status, manifest: Manifest) -> io::Result<()> {
+async fn connect_to_leader(local: &Local, leader: &Status) -> io::Result<Caller> {
     // The leader may have been added while this member was away.
     let members = local.members();
     let address = members
@@ -226,7 +236,65 @@ async fn copy_files(local: &Local, leader: &Status, manifest: Manifest) -> io::R
     if source.status.run != leader.run {
         return Err(io::Error::other("it has restarted"));
     }
+    Ok(source)
+}
 
+pub(crate) fn describe(local: &Local) -> Description {
+    let mirror = &local.storage().mirror;
+    let manifest = mirror.with(Manifest::to_bytes);
+    Description {
+        manifest,
+        terms: mirror.history().terms().to_vec(),
+    }
+}
+
+/// Returns `None` if the member's release cannot describe its mirror.
+async fn fetch_description(local: &Local, source: &mut Caller) -> io::Result<Option<Description>> {
+    if source.status.details.is_none() {
+        return Ok(None);
+    }
+
+    match source.call(local, Request::Describe).await? {
+        Response::Description(description) => Ok(Some(description)),
+        _ => Err(unexpected()),
+    }
+}
+
+/// Lets a follower whose disk is full go on, once the leader's files would fit. The entries that
+/// unlink a consumed backlog come after those that write it, so the follower skips those writes.
+pub(crate) async fn skip_obsolete_files(local: &Local, leader: &str) -> io::Result<()> {
+    let _copying = local.copying.lock().await;
+    let connected = Caller::connect(local, leader).await;
+    let mut source = connected.map_err(io::Error::other)?;
+    let Some(description) = fetch_description(local, &mut source).await? else {
+        return Ok(());
+    };
+
+    let mirror = &local.storage().mirror;
+    let target = decode_manifest(description.manifest)?;
+    let fits = mirror.capacity_bytes() > Some(target.disk_bytes());
+    let newer = target.meta.last_log_id;
+    let Some(last) = newer.filter(|last| fits && Some(last.index) > mirror.applied()) else {
+        return Ok(());
+    };
+
+    // The check below lets a deposed leader pass, whose files must not count here.
+    let vote = local.storage().log.with(|state| state.vote);
+    if vote.is_none_or(|vote| vote.leader_id != last.leader_id) {
+        return Ok(());
+    }
+    let log = LeaderLog {
+        leader: last.leader_id,
+        entries: &[last],
+        terms: &description.terms,
+    };
+    divergence::check(local, &log)?;
+
+    let _end = EndOfCopy(local);
+    with_mirror(local, move |mirror| mirror.remove_obsolete(&target)).await
+}
+
+async fn copy_files(local: &Local, source: Caller, manifest: Manifest) -> io::Result<()> {
     let mirror = &local.storage().mirror;
     if mirror.is_complete() {
         local.change(|state| state.copy_rounds = 0);
@@ -247,7 +315,7 @@ async fn copy_files(local: &Local, leader: &Status, manifest: Manifest) -> io::R
         "catching up: copying {} files of {} bytes from member {}",
         files.len(),
         files.iter().map(|file| file.length).sum::<u64>(),
-        leader.name
+        source.status.name
     );
 
     let mut round = Round {

@@ -34,12 +34,18 @@ pub(crate) enum Name {
         number: u64,
         offset: u64,
     },
+    /// See [`History`](crate::mirror::History).
+    History,
+    /// See [`Reserve`](crate::mirror::Reserve).
+    Reserve,
 }
 
 impl Name {
     pub(crate) fn parse(text: &str) -> Option<Name> {
-        let (kind, rest) = text.split_once('.')?;
+        let (kind, rest) = text.split_once('.').unwrap_or((text, ""));
         let name = match kind {
+            "history" => Name::History,
+            "reserve" => Name::Reserve,
             "log" => Name::Log(rest.parse().ok()?),
             "manifest" => Name::Manifest(rest.parse().ok()?),
             "file" => Name::File(rest.parse().ok()?),
@@ -69,6 +75,8 @@ impl fmt::Display for Name {
             Name::File(number) => write!(f, "file.{number}"),
             Name::Checksums(number) => write!(f, "checksums.{number}"),
             Name::Replaced { number, offset } => write!(f, "replaced.{number}.{offset}"),
+            Name::History => f.write_str("history"),
+            Name::Reserve => f.write_str("reserve"),
         }
     }
 }

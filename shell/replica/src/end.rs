@@ -18,6 +18,11 @@ pub enum End {
     Listen(String),
     /// It must start again, and will then heal by itself.
     Restart(String),
+    /// It has committed changes that the leader lacks. It must set its copy aside, and start again.
+    #[error(
+        "this member has confirmed changes that the set has lost, because another member's disk lost them while this one was away"
+    )]
+    Diverged,
     /// The set is dissolved, and this member's copy is to become a single broker.
     #[error("the replica set is dissolved")]
     Dissolved,

@@ -3,9 +3,9 @@
 use crate::change::Numbered;
 use crate::log::Record;
 use crate::members::Members;
-use crate::mirror::Stored;
+use crate::mirror::{Stored, Term};
 use crate::relay::Header;
-use crate::transport::message::{Request, Response};
+use crate::transport::message::{Details, Request, Response};
 use bytes::Bytes;
 use packhorse_consensus::codec::Codec;
 
@@ -17,6 +17,9 @@ pub fn fuzz(input: &[u8]) {
     round_trip::<Numbered>(input);
     round_trip::<Record>(input);
     round_trip::<Stored>(input);
+    round_trip::<Details>(input);
+    round_trip::<Term>(input);
+    crate::transport::resolver::parse(&String::from_utf8_lossy(input));
 
     if let Ok(members) = String::from_utf8_lossy(input).parse::<Members>() {
         assert_eq!(members.to_string().parse(), Ok(members));

@@ -8,10 +8,11 @@ use crate::disk::{Directory, Disk};
 use crate::end::End;
 use crate::local::Local;
 use crate::log::Log;
+use crate::members::Members;
 use crate::mirror::Mirror;
 use crate::peers::Contact;
 use crate::storage::{self, Storage};
-use crate::transport::message::{Assets, Stage};
+use crate::transport::message::{Assets, Stage, Status};
 use packhorse_consensus::types::random;
 use std::io;
 use std::sync::Arc;
@@ -95,7 +96,7 @@ pub(crate) async fn join(local: &Arc<Local>) -> Result<Option<Storage>, End> {
         let options = &local.options;
         let own = Own {
             name: &options.name,
-            members: options.members.to_string(),
+            members: options.members.clone(),
             assets,
         };
 
@@ -110,7 +111,11 @@ pub(crate) async fn join(local: &Arc<Local>) -> Result<Option<Storage>, End> {
             }
             Decision::GiveUp(end) => {
                 sleep(LINGER).await;
-                return Err(end);
+
+                // A member of the previous release accepts this one only after it has called it.
+                if !matches!(decide(&own, &local.peers.contacts()), Decision::Join(_)) {
+                    return Err(end);
+                }
             }
             Decision::Found => return Ok(Some(found(local).await?)),
             Decision::Join(set_id) => return Ok(Some(enter(local, set_id, assets).await?)),
@@ -160,7 +165,7 @@ async fn enter(local: &Arc<Local>, set_id: u64, assets: Assets) -> io::Result<St
 
 struct Own<'a> {
     name: &'a str,
-    members: String,
+    members: Members,
     assets: Assets,
 }
 
@@ -174,7 +179,7 @@ fn decide(own: &Own<'_>, contacts: &[(String, Contact)]) -> Decision {
         match contact {
             Contact::None | Contact::Silent(_) => silent.push(name.as_str()),
             Contact::Refused(why) => conflicts.push(format!("member {name} is refused: {why}")),
-            Contact::Answered(status) if status.members.to_string() != own.members => {
+            Contact::Answered(status) if !has_fitting_list(own, status) => {
                 conflicts.push(format!(
                     "member {name} has the list {}, but this one has {}",
                     status.members, own.members
@@ -203,6 +208,14 @@ fn decide(own: &Own<'_>, contacts: &[(String, Contact)]) -> Decision {
     waiting.push((own.name, own.assets));
     waiting.sort();
     decide_on_founding(own, &waiting, &silent)
+}
+
+/// A member may return to its set at another address.
+fn has_fitting_list(own: &Own<'_>, other: &Status) -> bool {
+    match other.stage {
+        Stage::Waiting(_) => other.members == own.members,
+        Stage::Joined(_) => other.members.has_names_of(&own.members),
+    }
 }
 
 fn decide_on_set(own: &Own<'_>, name: &str, set_id: u64, sets: &[(&str, u64)]) -> Decision {
@@ -260,7 +273,6 @@ fn decide_on_founding(own: &Own<'_>, waiting: &[(&str, Assets)], silent: &[&str]
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::transport::message::Status;
 
     const LIST: &str = "a=x:1,b=x:2,c=x:3";
     const EMPTY: Assets = Assets {
@@ -282,6 +294,7 @@ mod tests {
             journal_format: 0,
             time_scale: 1,
             settings: Default::default(),
+            details: None,
         }))
     }
 
@@ -289,7 +302,7 @@ mod tests {
     fn decision(assets: Assets, b: Contact, c: Contact) -> String {
         let own = Own {
             name: "a",
-            members: LIST.into(),
+            members: LIST.parse().unwrap(),
             assets,
         };
         format!("{:?}", decide(&own, &[("b".into(), b), ("c".into(), c)]))

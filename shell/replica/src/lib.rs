@@ -11,11 +11,13 @@
 //! 2. `log.rs` stores them, `machine.rs` takes the committed ones, and `mirror.rs` applies them.
 //! 3. `member.rs` starts the thread. It runs `joining.rs` once, and then `replica.rs`.
 //! 4. `copy.rs`, `restore.rs` and `verify.rs` heal a mirror, and `relay.rs` passes clients to the leader.
+//! 5. `report.rs` says what operators and probes are told.
 
 mod change;
 mod conversion;
 mod copy;
 mod disk;
+mod divergence;
 mod end;
 mod fuzzing;
 mod joining;
@@ -29,6 +31,7 @@ mod mirror;
 mod peers;
 mod planted;
 mod relay;
+mod reload;
 mod replica;
 mod report;
 mod restore;
@@ -47,12 +50,14 @@ pub use conversion::{Recovered, recover};
 pub use end::End;
 #[doc(hidden)]
 pub use fuzzing::fuzz;
-pub use member::{Member, Options};
-pub use members::{MemberAddress, Members};
-pub use relay::{Origin, Relaying};
+pub use member::{Member, Options, Servers};
+pub use members::{ClientAddress, MemberAddress, Members};
+pub use relay::{Cut, Origin, Pipe, Refusal, RelayedClient, Relaying};
+pub use reload::Reloaded;
 pub use report::{Alarm, MemberReport, Report, Role};
 pub use tenure::Tenure;
 pub use transport::Stream;
+pub use transport::secrets::Secrets;
 
 use std::sync::{Mutex, MutexGuard};
 

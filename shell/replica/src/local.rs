@@ -4,21 +4,24 @@ use crate::change::Key;
 use crate::end::End;
 use crate::log::Record;
 use crate::member::Options;
-use crate::members::{Members, id_of};
+use crate::members::{ClientAddress, MemberAddress, Members, id_of};
 use crate::peers::Peers;
 use crate::relay::Relays;
+use crate::reload::Reloaded;
+use crate::restore::Damage;
 use crate::storage::{self, Storage};
 use crate::tenure::Tenure;
 use crate::timing::Timing;
 use crate::transport::handshake::Credentials;
-use crate::transport::message::{Assets, Greeting, Stage, Standing, Status};
+use crate::transport::message::{Assets, Details, Greeting, Stage, Standing, Status};
+use crate::transport::resolver::Resolver;
 use crate::{POISONED, Raft, lock};
 use bytes::Bytes;
 use packhorse_consensus::codec::Codec;
-use packhorse_consensus::types::{EntryId, LeaderId, random};
+use packhorse_consensus::types::{ReplicaId, random};
 use packhorse_journal::Volume;
 use packhorse_os::continuous_now;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Condvar, Mutex, OnceLock};
@@ -26,6 +29,8 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+/// A greeting has this many of the latest terms.
+const GREETING_TERMS: usize = 4;
 
 pub(crate) struct Local {
     pub(crate) options: Options,
@@ -47,6 +52,7 @@ pub(crate) struct Local {
     pub(crate) copying: tokio::sync::Mutex<()>,
     /// The entry that every follower should have applied by now.
     pub(crate) expected_index: AtomicU64,
+    pub(crate) reloader: OnceLock<Box<dyn Fn() -> Reloaded + Send + Sync>>,
     warned_at: Mutex<Option<Instant>>,
     state: Mutex<State>,
     /// Notified after each [`Local::change`].
@@ -86,6 +92,27 @@ pub(crate) struct State {
     pub(crate) copy_rounds: u32,
     /// The users of the last manifest that a leader has offered.
     pub(crate) offered_users: Option<Bytes>,
+    /// The replicas that vote. During a change, those that vote both before and after it.
+    pub(crate) voters: Vec<ReplicaId>,
+    /// This follower votes, has caught up, and is reached by the others. So it can stand in for any one
+    /// of them.
+    pub(crate) is_voting: bool,
+    /// The process is shutting down as a follower.
+    pub(crate) is_stopping: bool,
+    /// Another process answers at this member's address.
+    pub(crate) is_duplicate: bool,
+    /// The member to which this leader should hand over, because that has more disk space.
+    pub(crate) roomier_member: Option<String>,
+    pub(crate) damage: Damage,
+    /// See [`divergence::list`](crate::divergence::list).
+    pub(crate) diverged_copies: Vec<String>,
+    /// The settings that should be the same on all members, unless they have their default.
+    pub(crate) settings: BTreeMap<String, String>,
+    pub(crate) client_addresses: Vec<ClientAddress>,
+    /// The members that are at their stored address, and not at the configured one.
+    moved: BTreeSet<String>,
+    /// The stored members, as [`Local::follow_addresses`] has last seen them.
+    stored_members: Option<Members>,
 }
 
 #[derive(Clone)]
@@ -126,18 +153,27 @@ impl Local {
             timing: Timing {
                 scale: options.time_scale,
             },
-            credentials: Credentials::new(&options.name, &options.secret, options.always_encrypts)?,
+            credentials: Credentials::new(
+                &options.name,
+                options.secrets.clone(),
+                Resolver::load(&options.data),
+                options.always_encrypts,
+            )?,
             run: random()?,
             storage: OnceLock::new(),
             raft: OnceLock::new(),
             peers: Peers::default(),
-            relays: Relays::start(options.max_relays)?,
+            relays: Relays::start(options.relay_descriptors)?,
             changed: Notify::new(),
             suspicion: Notify::new(),
             copying: tokio::sync::Mutex::default(),
             expected_index: AtomicU64::new(0),
+            reloader: OnceLock::new(),
             warned_at: Mutex::default(),
-            state: Mutex::default(),
+            state: Mutex::new(State {
+                settings: options.settings.clone(),
+                ..State::default()
+            }),
             state_changed: Condvar::new(),
             options,
         })
@@ -222,8 +258,46 @@ impl Local {
     /// Returns the members that the set has stored, or else the configured ones.
     pub(crate) fn members(&self) -> Members {
         match self.stored_members() {
-            Some(stored) => stored.at_addresses_of(&self.options.members),
+            Some(stored) => {
+                self.with(|state| stored.at_addresses_of(&self.options.members, &state.moved))
+            }
             None => self.options.members.clone(),
+        }
+    }
+
+    /// Prefers the stored address of a member once an operator has changed that.
+    pub(crate) fn follow_addresses(&self) {
+        let Some(stored) = self.stored_members() else {
+            return;
+        };
+
+        let mut state = lock(&self.state);
+        let Some(before) = state.stored_members.replace(stored.clone()) else {
+            return;
+        };
+        for member in stored.all() {
+            if before.get(&member.name).is_some_and(|old| old != member) {
+                state.moved.insert(member.name.clone());
+            }
+        }
+    }
+
+    /// Returns a member's stored or configured address, whichever is not in use, if they differ.
+    pub(crate) fn other_address(&self, name: &str) -> Option<MemberAddress> {
+        let used = self.members().get(name)?.clone();
+        let stored = self.stored_members()?.get(name)?.clone();
+        let configured = self.options.members.get(name)?.clone();
+        [stored, configured].into_iter().find(|one| *one != used)
+    }
+
+    /// Uses a member's stored or configured address from now on.
+    pub(crate) fn use_address(&self, member: &MemberAddress) {
+        let is_configured = self.options.members.get(&member.name) == Some(member);
+        let moved = &mut lock(&self.state).moved;
+        if is_configured {
+            moved.remove(&member.name);
+        } else {
+            moved.insert(member.name.clone());
         }
     }
 
@@ -232,7 +306,7 @@ impl Local {
     }
 
     /// A founder says that it waits until it runs Raft, so the others keep waiting for it.
-    fn stage(&self) -> Stage {
+    pub(crate) fn stage(&self) -> Stage {
         let Some(storage) = self.raft.get().and(self.storage.get()) else {
             return Stage::Waiting(self.with(|state| state.assets));
         };
@@ -242,6 +316,7 @@ impl Local {
         let capacity_bytes = storage.mirror.capacity_bytes();
         let volume = storage.mirror.disk().volume();
         let watermark_bytes = volume.map_or(0, |volume| self.watermark_bytes(volume));
+        let owed_bytes = storage.mirror.reserve.deficit_bytes();
         let is_complete = storage.mirror.is_complete();
         let has_users = storage.mirror.value(Key::Users).is_some();
         Stage::Joined(self.with(|state| Standing {
@@ -251,7 +326,7 @@ impl Local {
             serving_term: state.serves(),
             avoids_leading: state.suspicion.is_some() || state.resignation.is_some(),
             capacity_bytes,
-            free_bytes: volume.map(|volume| volume.free_bytes),
+            free_bytes: volume.map(|volume| volume.free_bytes.saturating_sub(owed_bytes)),
             watermark_bytes,
             is_complete,
             broker_ms: state.broker_ms(),
@@ -281,15 +356,41 @@ impl Local {
             stage: self.stage(),
             journal_format: packhorse_journal::FORMAT,
             time_scale: self.timing.scale,
-            settings: self.options.settings.clone(),
+            settings: self.with(|state| state.settings.clone()),
+            details: Some(self.details(receiver)),
         };
 
         let storage = self.storage.get();
         Box::new(Greeting {
             status,
             receiver: storage.and_then(|storage| storage.log.sighting(id_of(receiver))),
-            extension: Bytes::new(),
         })
+    }
+
+    fn details(&self, receiver: &str) -> Details {
+        let receiver_run = self.peers.fresh_run(receiver);
+        let mut details = self.with(|state| Details {
+            version: packhorse_model::broker_version!().into(),
+            uptime_ms: self.options.started.elapsed().as_millis() as u64,
+            client_addresses: state.client_addresses.clone(),
+            receiver_run,
+            is_stopping: state.is_stopping,
+            is_voting: state.is_voting,
+            voters: state.voters.clone(),
+            awaits_repair: state.damage.is_any_awaited(),
+            diverged_copies: state.diverged_copies.clone(),
+            ..Details::default()
+        });
+
+        if let Some(storage) = self.storage.get() {
+            details.last_entry = storage.log.with(|state| state.last);
+            details.used_bytes = storage.mirror.used_bytes();
+
+            let history = storage.mirror.history();
+            let latest = history.terms().rchunks(GREETING_TERMS).next();
+            details.terms = latest.unwrap_or_default().to_vec();
+        }
+        details
     }
 
     /// Stops the member if another has seen its log at a later point than this run has found it. It
@@ -303,6 +404,17 @@ impl Local {
             return Ok(());
         }
 
+        // The set has gone on with this member since, and may have no majority without its vote. If
+        // the other one has more, it notices that its log has diverged.
+        if let Some(details) = &greeting.status.details
+            && let Some(applied) = storage.applied_since_start()
+            && details
+                .last_entry
+                .is_none_or(|last| last.leader_id <= applied.leader_id)
+        {
+            return Ok(());
+        }
+
         let identity = storage::new_identity(storage.identity.set_id, &self.options.name)?;
         storage.log.write(vec![Record::Identity(identity)]).await?;
 
@@ -311,21 +423,6 @@ impl Local {
             greeting.status.name
         );
         self.fail(End::Restart(why.clone()));
-        Err(io::Error::other(why))
-    }
-
-    /// Stops the member if a leader contradicts what it has committed. Raft would skip the leader's
-    /// entries up to there, and the copies would differ from then on.
-    pub(crate) fn check_for_divergence(&self, leader: LeaderId, entry: EntryId) -> io::Result<()> {
-        let storage = self.storage();
-        let applied = storage.mirror.with(|manifest| manifest.meta.last_log_id);
-        if !storage.log.is_contradicted_by(leader, entry, applied) {
-            return Ok(());
-        }
-
-        let why = "this member has confirmed changes that the set has lost, because another member's disk lost them while this one was away; \
-                   run `packhorse replica recover` on a copy of this data directory to get its messages, and then start this member with an empty one";
-        self.fail(End::Data(why.into()));
         Err(io::Error::other(why))
     }
 

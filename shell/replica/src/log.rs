@@ -15,21 +15,23 @@ use crate::disk::{self, Disk};
 use crate::{POISONED, lock};
 use entries::{Entries, Source};
 use packhorse_consensus::rollback::{Sighting, Watermark};
-use packhorse_consensus::types::{Entry, EntryId, LeaderId};
+use packhorse_consensus::types::{Entry, EntryId};
 use packhorse_model::BrokerId;
 use std::io;
 use std::ops::RangeBounds;
-use std::sync::{Arc, Condvar, Mutex};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 
 /// The pause before a write that found the disk full is repeated.
 const SPACE_RETRY: Duration = Duration::from_millis(200);
+/// A commit that no other record has taken along within this time is flushed by itself.
+const COMMIT_DELAY: Duration = Duration::from_millis(20);
 /// Beyond this number of entries, the oldest file is purged, which bounds the index in memory.
 const MAX_ENTRIES: usize = 200_000;
-/// A follower takes no entries while this much is committed and not applied. Raft reads all of that
-/// into memory.
+/// A follower takes no entries while this much is committed and not applied, or a quarter of the log.
+/// Raft reads all of that into memory, and the mirror's reserve must have room for it.
 const MAX_UNAPPLIED_BYTES: u64 = 16 << 20;
 
 type OnDurable = Box<dyn FnOnce() + Send>;
@@ -41,6 +43,7 @@ pub(crate) struct Log(Arc<Shared>);
 struct Shared {
     disk: Arc<dyn Disk>,
     layout: Layout,
+    was_repaired: bool,
     inner: Mutex<Inner>,
     /// The thread waits on this.
     work: Condvar,
@@ -56,8 +59,10 @@ struct Inner {
     entries: Entries,
     unwritten: Vec<Record>,
     on_durable: Vec<OnDurable>,
-    /// The committed entry or a sighting has changed. They are written only with other records.
+    /// The committed entry or a sighting has changed. They are written with other records.
     has_notes: bool,
+    /// The thread waits without a timeout.
+    is_writer_asleep: bool,
     /// Raft was not told of the committed entry at its start, and applies none until it learns anew.
     is_commit_withheld: bool,
     watermark: Watermark,
@@ -85,7 +90,10 @@ impl Inner {
 
     fn take_records(&mut self, durable: &State) -> Vec<Record> {
         let mut records = std::mem::take(&mut self.unwritten);
-        if !records.is_empty() && std::mem::take(&mut self.has_notes) {
+
+        // A sighting alone is not written: each write would give the other members a new one to write.
+        let is_due = !records.is_empty() || self.state.committed > durable.committed;
+        if is_due && std::mem::take(&mut self.has_notes) {
             records.push(Record::Committed(self.state.committed));
             let sightings = self.state.sightings.iter();
             let new = sightings.filter(|sighting| !durable.sightings.contains(sighting));
@@ -109,13 +117,15 @@ impl Inner {
 }
 
 impl Log {
-    /// Reads the log and starts its thread. Also returns whether flushed records were lost.
+    /// Reads the log and starts its thread. Also returns whether it has lost flushed entries after
+    /// `checkpoint`, which is the last one that the mirror has stored.
     pub(crate) fn open(
         disk: Arc<dyn Disk>,
         layout: Layout,
+        checkpoint: Option<EntryId>,
         on_failure: impl FnOnce(io::Error) + Send + 'static,
     ) -> io::Result<(Log, bool)> {
-        let (files, content) = LogFiles::open(Arc::clone(&disk), layout)?;
+        let (files, content) = LogFiles::open(Arc::clone(&disk), layout, checkpoint)?;
         let mut inner = Inner {
             state: files.state().clone(),
             entries: Entries::recovered(content.entries),
@@ -126,6 +136,7 @@ impl Log {
         let log = Log(Arc::new(Shared {
             disk,
             layout,
+            was_repaired: content.is_repaired,
             inner: Mutex::new(inner),
             work: Condvar::new(),
             flushed: Condvar::new(),
@@ -143,14 +154,12 @@ impl Log {
                 writer.mark_stopped();
             })?;
         *lock(&log.0.thread) = Some(thread);
-        Ok((log, content.is_damaged))
+        Ok((log, content.has_lost_entries))
     }
 
     fn run_writer(&self, mut files: LogFiles) -> io::Result<()> {
         loop {
-            let is_idle = |inner: &mut Inner| inner.on_durable.is_empty() && !inner.is_stopped;
-            let inner = self.0.work.wait_while(lock(&self.0.inner), is_idle);
-            let mut inner = inner.expect(POISONED);
+            let mut inner = self.await_work(files.state());
             if inner.is_stopped {
                 return Ok(());
             }
@@ -161,6 +170,23 @@ impl Log {
 
             self.write_all(&mut files, &records)?;
             callbacks.into_iter().for_each(|callback| callback());
+        }
+    }
+
+    /// Waits until records are submitted, a commit has waited long enough, or the log stops.
+    fn await_work(&self, durable: &State) -> MutexGuard<'_, Inner> {
+        let is_idle = |inner: &mut Inner| inner.on_durable.is_empty() && !inner.is_stopped;
+        let mut inner = lock(&self.0.inner);
+        loop {
+            let waited = self.0.work.wait_timeout_while(inner, COMMIT_DELAY, is_idle);
+            (inner, _) = waited.expect(POISONED);
+            if !is_idle(&mut inner) || inner.state.committed > durable.committed {
+                return inner;
+            }
+
+            inner.is_writer_asleep = true;
+            inner = self.0.work.wait(inner).expect(POISONED);
+            inner.is_writer_asleep = false;
         }
     }
 
@@ -253,32 +279,32 @@ impl Log {
         look(&lock(&self.0.inner).state)
     }
 
+    /// Returns whether the start has found damage. The first write stores the repair.
+    pub(crate) fn was_repaired(&self) -> bool {
+        self.0.was_repaired
+    }
+
     pub(crate) fn layout(&self) -> Layout {
         self.0.layout
     }
 
-    /// Returns whether the log of a current leader, which has `entry`, lacks an entry that this member
-    /// knows to be committed. Raft rules that out, unless a disk has lost flushed entries.
-    ///
-    /// The mirror has come to `applied`, which the log may not have recorded as committed.
-    pub(crate) fn is_contradicted_by(
-        &self,
-        leader: LeaderId,
-        entry: EntryId,
-        applied: Option<EntryId>,
-    ) -> bool {
+    /// Returns the last entry that this log has or has had, and that is known to be committed. The
+    /// `applied` ones are committed too, which the log may not have recorded.
+    pub(crate) fn last_committed(&self, applied: [Option<EntryId>; 2]) -> Option<EntryId> {
         let inner = lock(&self.0.inner);
-        let state = &inner.state;
 
         // A mirror that was copied can be ahead of the log.
-        let applied = applied.filter(|id| inner.entries.id_at(id.index) == Some(*id));
-        let Some(committed) = state.committed.max(state.purged).max(applied) else {
-            return false;
-        };
+        let applied = applied.into_iter().flatten();
+        let applied = applied.filter(|id| inner.entries.contains(*id)).max();
+        inner.state.committed.max(inner.state.purged).max(applied)
+    }
 
-        let is_deposed =
-            state.vote.is_some_and(|vote| vote.leader_id > leader) || committed.leader_id > leader;
-        if is_deposed || entry.index > committed.index {
+    /// Returns whether the log of a current leader, which has `entry`, lacks one of this log's entries
+    /// up to `committed`. Raft rules that out, unless a disk has lost flushed entries.
+    pub(crate) fn is_contradicted_by(&self, entry: EntryId, committed: EntryId) -> bool {
+        let inner = lock(&self.0.inner);
+        let state = &inner.state;
+        if entry.index > committed.index {
             return false;
         }
 
@@ -322,6 +348,10 @@ impl Log {
         let mut inner = lock(&self.0.inner);
         inner.state.apply(record);
         inner.has_notes = true;
+
+        if inner.is_writer_asleep && matches!(record, Record::Committed(_)) {
+            self.0.work.notify_one();
+        }
     }
 
     /// Returns the size of the entries after `index`, as far as they are not purged.
@@ -364,7 +394,8 @@ impl Log {
         let committed = record::index(inner.state.committed);
         let lacks_files =
             inner.used_files >= self.0.layout.files && inner.oldest_file_end <= committed;
-        lacks_files || inner.entries.bytes_between(applied, committed) > MAX_UNAPPLIED_BYTES
+        let max_bytes = MAX_UNAPPLIED_BYTES.min(self.0.layout.capacity_bytes() / 4);
+        lacks_files || inner.entries.bytes_between(applied, committed) > max_bytes
     }
 
     /// Returns the entries in `range`, ending with the one that takes them to `max_bytes`.

@@ -40,6 +40,8 @@ impl StateMachine {
             .name("replica-mirror".into())
             .spawn(move || {
                 for Batch { entries, done } in received {
+                    mirror.history().record(&entries);
+
                     let mut entries = entries.into_iter();
                     // Raft may have stopped meanwhile.
                     let _ = done.send(entries.try_for_each(|entry| apply(&mirror, &log, &entry)));
@@ -59,7 +61,7 @@ fn apply(mirror: &Mirror, log: &Log, entry: &Entry) -> io::Result<()> {
         return Err(stopped());
     }
 
-    retry_while_full(log, || {
+    retry_while_full(mirror, log, || {
         let result = mirror.apply(entry);
         if result.as_ref().is_err_and(disk::is_full) && mirror.backlog().has_unlinked {
             mirror.checkpoint()?;
@@ -69,10 +71,25 @@ fn apply(mirror: &Mirror, log: &Log, entry: &Entry) -> io::Result<()> {
     })
 }
 
-fn retry_while_full<T>(log: &Log, action: impl Fn() -> io::Result<T>) -> io::Result<T> {
+fn retry_while_full<T>(
+    mirror: &Mirror,
+    log: &Log,
+    action: impl Fn() -> io::Result<T>,
+) -> io::Result<T> {
+    // The leader asks for the free space five times a second.
+    let await_leader = || {
+        for _ in 0..3 {
+            log.pause_for_space();
+        }
+    };
+
     loop {
         match action() {
-            Err(error) if disk::is_full(&error) && !log.pause_for_space() => {}
+            Err(error) if disk::is_full(&error) => {
+                if !mirror.reserve.release(await_leader) && log.pause_for_space() {
+                    return Err(error);
+                }
+            }
             result => return result,
         }
     }
@@ -130,7 +147,8 @@ impl RaftStateMachine<Types> for StateMachine {
         let manifest = decode_manifest(bytes)?;
         let mirror = Arc::clone(&self.mirror);
         let log = self.log.clone();
-        spawn_blocking(move || retry_while_full(&log, || mirror.install(manifest.clone()))).await?
+        spawn_blocking(move || retry_while_full(&mirror, &log, || mirror.install(manifest.clone())))
+            .await?
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
@@ -149,6 +167,6 @@ impl RaftSnapshotBuilder<Types> for Checkpoint {
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let mirror = Arc::clone(&self.mirror);
         let log = self.log.clone();
-        spawn_blocking(move || retry_while_full(&log, || mirror.checkpoint())).await?
+        spawn_blocking(move || retry_while_full(&mirror, &log, || mirror.checkpoint())).await?
     }
 }

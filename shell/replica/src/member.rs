@@ -3,28 +3,34 @@
 use crate::change::Key;
 use crate::end::End;
 use crate::local::{BrokerTime, Local};
-use crate::members::{MemberAddress, Members};
+use crate::members::{ClientAddress, MemberAddress, Members};
 use crate::peers::Contact;
-use crate::relay::{self, Origin, Relaying};
+use crate::relay::{self, Origin, Refusal, RelayedClient, Relaying};
+use crate::reload::{self, Reloaded};
 use crate::report::{self, Report, Role};
 use crate::tenure::Tenure;
+use crate::transport::message::Stage;
+use crate::transport::secrets::Secrets;
 use crate::transport::{Stream, server};
-use crate::{conversion, joining, lock, replica};
+use crate::{conversion, divergence, joining, lock, replica};
 use bytes::Bytes;
 use packhorse_consensus::codec::Codec;
 use packhorse_disk::Lock;
-use socket2::SockRef;
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{SocketAddr, TcpListener};
+use std::net::TcpListener;
 use std::os::fd::BorrowedFd;
 use std::path::PathBuf;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, mpsc};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 /// How long a stopping member waits for its reads and flushes.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a stopping follower waits until the leader has closed its clients.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The settings of a member.
 #[derive(Clone)]
@@ -36,7 +42,7 @@ pub struct Options {
     /// The members with which the set is founded, and their addresses.
     pub members: Members,
     /// What all members prove to each other.
-    pub secret: String,
+    pub secrets: Secrets,
     /// Whether connections on loopback use TLS too.
     pub always_encrypts: bool,
     /// The factor for all timeouts.
@@ -55,10 +61,23 @@ pub struct Options {
     pub verify_bytes_per_second: u64,
     /// The pause between two comparisons.
     pub verify_interval: Duration,
-    /// The most clients that are relayed at once.
-    pub max_relays: usize,
+    /// The most descriptors that relayed clients may take.
+    pub relay_descriptors: usize,
+    /// Gives the socket of a client that is relayed the options of a direct one.
+    pub tune_client: fn(BorrowedFd<'_>),
+    /// When the operator has started this member.
+    pub started: Instant,
     /// The settings that should be the same on all members, unless they have their default.
     pub settings: BTreeMap<String, String>,
+}
+
+/// Where the clients of a set can connect.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Servers {
+    /// With the name of their member. This member comes first, and those that are down last.
+    pub addresses: Vec<(String, ClientAddress)>,
+    /// No member's addresses are unknown.
+    pub is_complete: bool,
 }
 
 /// One process of a replica set. Dropping it stops it as a kill would.
@@ -113,7 +132,7 @@ impl Member {
             member.join();
         }
         match member.end() {
-            None | Some(End::Dissolved | End::Restart(_)) => Ok(member),
+            None | Some(End::Dissolved | End::Diverged | End::Restart(_)) => Ok(member),
             Some(end) => Err(end),
         }
     }
@@ -178,23 +197,31 @@ impl Member {
         self.local.with(|state| state.offered_users.clone())
     }
 
-    /// Returns whether the set is known to have users, even if this member lacks them so far.
-    pub fn has_users(&self) -> bool {
-        if self.users().is_some() {
+    /// Returns whether the set has users, or this member cannot rule that out yet.
+    pub fn may_have_users(&self) -> bool {
+        let storage = self.local.storage.get();
+        if self.users().is_some()
+            || (storage.is_none() && self.local.with(|state| state.assets.has_users))
+        {
             return true;
         }
 
-        if let Some(storage) = self.local.storage.get() {
-            let others = self.local.peers.in_set(storage.identity.set_id);
-            return others.iter().any(|other| other.standing.has_users);
+        let mut has_seen_copy = storage.is_some_and(|storage| storage.mirror.applied().is_some());
+        let contacts = self.local.peers.contacts();
+        let mut have_all_answered = !contacts.is_empty();
+        for (_, contact) in contacts {
+            let Contact::Answered(status) = contact else {
+                have_all_answered = false;
+                continue;
+            };
+            if status.has_users() {
+                return true;
+            }
+            if let Stage::Joined(standing) = status.stage {
+                has_seen_copy |= standing.applied.is_some();
+            }
         }
-
-        let reports_users = |(_, contact): &(String, Contact)| match contact {
-            Contact::Answered(status) => status.has_users(),
-            _ => false,
-        };
-        self.local.with(|state| state.assets.has_users)
-            || self.local.peers.contacts().iter().any(reports_users)
+        !has_seen_copy && !have_all_answered
     }
 
     /// Returns the broker's time in milliseconds, unless all members have restarted since a leader
@@ -209,27 +236,119 @@ impl Member {
             .change(|state| state.clock = Some(BrokerTime { ms, at }));
     }
 
-    /// Tells the others that this member serves clients on these listeners, which are given by their
-    /// scheme. Each must call [`Member::take_origin`].
-    pub fn begin_serving(&self, tenure: &Tenure, listeners: Vec<(&'static str, SocketAddr)>) {
-        self.local.relays.set_listeners(listeners);
+    /// Tells the others that this member serves clients. `recipient` takes those that they relay. It
+    /// must not block.
+    pub fn begin_serving(
+        &self,
+        tenure: &Tenure,
+        recipient: impl Fn(RelayedClient) -> Result<(), Refusal> + Send + Sync + 'static,
+    ) {
+        let relays = &self.local.relays;
+        relays.recipient.get_or_init(|| Box::new(recipient));
         self.local
             .change(|state| state.serving_term = Some(tenure.term()));
         self.local.changed.notify_one();
         self.local.peers.announce();
     }
 
-    /// Returns the real origin of a connection that a listener has just accepted from `source`, if
-    /// it is relayed.
-    pub fn take_origin(&self, source: SocketAddr) -> Option<Origin> {
-        self.local.relays.take_origin(source)
+    /// Sets where clients reach this member.
+    pub fn set_client_addresses(&self, addresses: Vec<ClientAddress>) {
+        self.local
+            .change(|state| state.client_addresses = addresses);
     }
 
-    /// Returns whether a listener's connection is a relay that ends because its follower has.
-    pub fn is_relay_interrupted(&self, socket: BorrowedFd<'_>) -> bool {
-        let source = SockRef::from(&socket).peer_addr().ok();
-        let source = source.and_then(|source| source.as_socket());
-        source.is_some_and(|source| self.local.relays.is_interrupted(source))
+    /// Returns where clients reach each member.
+    pub fn servers(&self) -> Servers {
+        let local = &self.local;
+        let own_name = &local.options.name;
+        let mut members = local.members().all().to_vec();
+        members
+            .sort_by_key(|member| (member.name != *own_name, !local.peers.answers(&member.name)));
+
+        let mut servers = Servers {
+            addresses: Vec::new(),
+            is_complete: true,
+        };
+        for member in members {
+            let addresses = if member.name == *own_name {
+                Some(local.with(|state| state.client_addresses.clone()))
+            } else {
+                local.peers.client_addresses(&member.name)
+            };
+            servers.is_complete &= addresses.is_some();
+
+            for mut address in addresses.unwrap_or_default() {
+                if address.host.is_empty() {
+                    address.host = member.host_and_port().0.into();
+                }
+                servers.addresses.push((member.name.clone(), address));
+            }
+        }
+        servers
+    }
+
+    /// Returns whether this member serves, or relays and could stand in for any other. Only then may
+    /// another member be stopped.
+    pub fn is_ready(&self) -> bool {
+        report::is_ready(&self.local)
+    }
+
+    /// Returns whether a new client of this member would wait in vain for a leader.
+    pub fn is_cut_off(&self) -> bool {
+        let (has_leader, is_excluded) = self.local.with(|state| {
+            let is_excluded = state.is_duplicate || state.is_removed;
+            (state.leader.is_some(), is_excluded)
+        });
+        !has_leader && (is_excluded || !self.local.peers.has_majority())
+    }
+
+    /// Returns the member to which this leader should hand over, because its own disk is full.
+    pub fn roomier_member(&self) -> Option<String> {
+        self.local.with(|state| state.roomier_member.clone())
+    }
+
+    /// Has the leader close this follower's clients, and waits a moment for that.
+    pub fn dismiss_clients(&self) {
+        self.local.resign(None);
+        self.local.change(|state| state.is_stopping = true);
+        self.local.peers.announce();
+
+        let deadline = Instant::now() + DRAIN_TIMEOUT;
+        let clients = &self.local.relays.client_count;
+        while clients.load(Ordering::Relaxed) > 0
+            && self.other_leader().is_some()
+            && Instant::now() < deadline
+        {
+            self.local.wait_until(DRAIN_POLL_INTERVAL, |_| false);
+        }
+    }
+
+    /// Sets what reloads the configuration when another member asks for that. It may block.
+    pub fn set_reloader(&self, reloader: impl Fn() -> Reloaded + Send + Sync + 'static) {
+        self.local.reloader.get_or_init(|| Box::new(reloader));
+    }
+
+    /// Has all other members reload their configuration, and returns the result of each.
+    pub fn reload_others(&self) -> Vec<(String, Reloaded)> {
+        let runtime = &self.local.relays.runtime;
+        runtime.block_on(reload::reload_others(&self.local))
+    }
+
+    /// Returns whether `secrets` include the current one, which the other members may still need.
+    pub fn may_switch_to(&self, secrets: &Secrets) -> bool {
+        self.local.credentials.keyring.is_continued_by(secrets)
+    }
+
+    /// Replaces [`Options::secrets`] and [`Options::settings`].
+    pub fn reconfigure(&self, secrets: Secrets, settings: BTreeMap<String, String>) {
+        self.local.credentials.keyring.replace(secrets);
+        self.local.change(|state| state.settings = settings);
+    }
+
+    /// Lets the deliveries that wait for the repair of a message go on without it. Returns whether
+    /// any did.
+    pub fn skip_damage(&self) -> bool {
+        self.local.change(|state| state.damage.skip_awaited())
     }
 
     /// Passes the clients of these listeners to the leader.
@@ -240,7 +359,7 @@ impl Member {
         &self,
         listeners: Vec<(&'static str, TcpListener)>,
     ) -> io::Result<Relaying> {
-        self.local.relays.relay_clients(&self.local, listeners)
+        relay::relay_clients(&self.local, listeners)
     }
 
     /// Connects to a listener of the leader on behalf of a client.
@@ -273,15 +392,25 @@ impl Member {
         report::report(&self.local)
     }
 
-    /// Adds a member, which can then be started with an empty directory.
+    /// Adds a member, which can then be started with an empty directory, or changes the address of
+    /// one that is down.
     ///
     /// # Errors
     /// Why it cannot be added.
     pub fn add(&self, member: MemberAddress) -> Result<(), String> {
         self.change_members(|members| {
-            if !members.contains(&member) {
-                members.push(member);
+            if members.contains(&member) {
+                return Ok(());
             }
+
+            let name = &member.name;
+            if *name == self.local.options.name || self.local.peers.answers(name) {
+                return Err(format!(
+                    "member {name} answers at its present address; stop it before you change that"
+                ));
+            }
+            members.retain(|other| other.name != *name);
+            members.push(member);
             Ok(())
         })
     }
@@ -328,7 +457,10 @@ impl Member {
                 "{}; the change may have taken effect nevertheless",
                 error.text
             )
-        })
+        })?;
+
+        self.local.follow_addresses();
+        Ok(())
     }
 
     /// Ends any tenure for good, and waits a few seconds until another member leads: the one that is
@@ -372,6 +504,18 @@ impl Member {
             mirror,
             is_restored,
         )?)
+    }
+
+    /// Moves the member's files to another directory, after [`End::Diverged`]. Returns that.
+    ///
+    /// # Errors
+    /// A file cannot be moved or written.
+    pub fn set_copy_aside(&self) -> Result<PathBuf, End> {
+        assert_eq!(self.end(), Some(End::Diverged));
+        self.join();
+
+        let data = &self.local.options.data;
+        Ok(divergence::set_aside(data, self.local.storage())?)
     }
 
     /// Stops the member, and waits for its thread.

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use packhorse_consensus::codec::Codec;
 use packhorse_consensus::struct_codec;
 use packhorse_model::BrokerId;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::net::Ipv6Addr;
 use std::str::FromStr;
@@ -29,6 +30,25 @@ impl MemberAddress {
         (host, port.parse().unwrap_or(DEFAULT_PORT))
     }
 }
+
+/// Where clients reach a member.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClientAddress {
+    /// The kind of listener, such as `amqps`.
+    pub scheme: String,
+    /// Empty for the host of the member's own address.
+    pub host: String,
+    /// The port.
+    pub port: u32,
+    /// An operator has set the host, so all clients can reach it.
+    pub is_advertised: bool,
+}
+struct_codec!(ClientAddress {
+    scheme,
+    host,
+    port,
+    is_advertised
+});
 
 /// Returns the number by which Raft and the handshake know a member.
 pub(crate) fn id_of(name: &str) -> BrokerId {
@@ -138,11 +158,26 @@ impl Members {
         &self.0
     }
 
-    /// Returns these members, at the addresses that `configured` has for the same names.
-    pub(crate) fn at_addresses_of(&self, configured: &Members) -> Members {
-        let members = self.0.iter();
-        let members = members.map(|member| configured.get(&member.name).unwrap_or(member));
+    /// Returns these members, at the addresses that `configured` has for the same names. The `moved`
+    /// ones keep theirs.
+    pub(crate) fn at_addresses_of(
+        &self,
+        configured: &Members,
+        moved: &BTreeSet<String>,
+    ) -> Members {
+        let members = self
+            .0
+            .iter()
+            .map(|member| match configured.get(&member.name) {
+                Some(configured) if !moved.contains(&member.name) => configured,
+                _ => member,
+            });
         Members(members.cloned().collect())
+    }
+
+    pub(crate) fn has_names_of(&self, other: &Members) -> bool {
+        let names = self.0.iter().map(|member| &member.name);
+        names.eq(other.0.iter().map(|member| &member.name))
     }
 }
 

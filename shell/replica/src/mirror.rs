@@ -6,11 +6,15 @@
 //! result, a rename changes only the manifest, and a file is deleted only after a checkpoint.
 
 mod files;
+mod history;
 mod manifest;
+mod reserve;
 mod slots;
 
 pub(crate) use files::{Checked, Files, PAGE_BYTES, checksums_length};
+pub(crate) use history::{History, Term};
 pub(crate) use manifest::{FileEntry, Manifest};
+pub(crate) use reserve::Reserve;
 pub(crate) use slots::Stored;
 
 use crate::change::{Change, Key, Numbered, Path};
@@ -23,13 +27,15 @@ use packhorse_consensus::codec::Codec;
 use packhorse_consensus::types::{Entry, EntryId, Snapshot, StoredMembership};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
-use std::sync::{Arc, Condvar, Mutex};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 
 /// The value of `complete_at` while it is not known.
 const UNKNOWN: u64 = u64::MAX;
 
 pub(crate) struct Mirror {
     files: Files,
+    history: Mutex<History>,
+    pub(crate) reserve: Reserve,
     state: Mutex<State>,
     /// Notified after each entry.
     applied: Condvar,
@@ -64,6 +70,20 @@ struct State {
     new_bytes: u64,
     /// The last copy from a leader, unless it was installed.
     copy: Option<Copying>,
+    obsolete: Obsolete,
+}
+
+/// The files that a later committed manifest has unlinked.
+#[derive(Clone, Default)]
+struct Obsolete {
+    next_file: u64,
+    kept: BTreeSet<u64>,
+}
+
+impl Obsolete {
+    fn contains(&self, number: u64) -> bool {
+        number < self.next_file && !self.kept.contains(&number)
+    }
 }
 
 /// One round of copying files from a leader.
@@ -81,7 +101,7 @@ fn overtaken() -> io::Error {
 impl State {
     fn set_manifest(&mut self, manifest: Manifest) {
         let files = manifest.files.values();
-        self.used_bytes = files.clone().map(|file| file.disk_bytes()).sum();
+        self.used_bytes = manifest.disk_bytes();
         self.by_number = files.map(|file| (file.number, *file)).collect();
         self.manifest = manifest;
     }
@@ -147,6 +167,8 @@ impl Mirror {
         state.set_manifest(stored.manifest.clone());
 
         let mirror = Mirror {
+            history: Mutex::new(History::open(Arc::clone(&disk))),
+            reserve: Reserve::new(Arc::clone(&disk)),
             files: Files::new(disk),
             state: Mutex::new(state),
             applied: Condvar::new(),
@@ -202,6 +224,10 @@ impl Mirror {
 
     pub(crate) fn files(&self) -> &Files {
         &self.files
+    }
+
+    pub(crate) fn history(&self) -> MutexGuard<'_, History> {
+        lock(&self.history)
     }
 
     pub(crate) fn disk(&self) -> &dyn Disk {
@@ -264,7 +290,8 @@ impl Mirror {
     /// not depend on how far the mirror has come.
     pub(crate) fn capacity_bytes(&self) -> Option<u64> {
         let free_bytes = self.disk().volume()?.free_bytes;
-        Some(free_bytes + self.used_bytes() + self.backlog().unlinked_bytes)
+        let bytes = free_bytes + self.used_bytes() + self.backlog().unlinked_bytes;
+        Some(bytes.saturating_sub(self.reserve.deficit_bytes()))
     }
 
     pub(crate) fn backlog(&self) -> Backlog {
@@ -331,7 +358,13 @@ impl Mirror {
             return Ok(());
         };
         state.changing = Some(number);
+        let is_obsolete = state.obsolete.contains(number);
         drop(state);
+
+        // A later entry unlinks the file. Until then, checkpoints expect it to exist.
+        if is_obsolete {
+            return self.files.allocate(number, 0);
+        }
 
         match self.write_change(number, change) {
             // After a start from the older of the two manifests, a later entry unlinks the file.
@@ -415,15 +448,19 @@ impl Mirror {
     }
 
     /// Deletes the files that a committed manifest has unlinked, because no later state needs them and
-    /// their space may be needed. The mirror is incomplete from then on.
+    /// their space may be needed. The entries up to that manifest no longer write to them, and the
+    /// mirror is incomplete from now on.
     pub(crate) fn remove_obsolete(&self, target: &Manifest) -> io::Result<()> {
         let _writing = lock(&self.writing);
         lock(&self.state).complete_at = UNKNOWN;
         self.checkpoint()?;
 
-        let kept = BTreeSet::from_iter(target.files.values().map(|file| file.number));
-        self.files
-            .remove_where(|number| number < target.next_file && !kept.contains(&number))
+        let obsolete = Obsolete {
+            next_file: target.next_file,
+            kept: target.files.values().map(|file| file.number).collect(),
+        };
+        lock(&self.state).obsolete = obsolete.clone();
+        self.files.remove_where(|number| obsolete.contains(number))
     }
 
     /// Begins to copy the files of a committed manifest, and ends any earlier round.

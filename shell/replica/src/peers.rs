@@ -3,13 +3,15 @@
 
 use crate::local::Local;
 use crate::lock;
-use crate::members::Members;
+use crate::members::{ClientAddress, Members};
 use crate::relay::Pacer;
 use crate::transport::client::Caller;
 use crate::transport::handshake::Failure;
-use crate::transport::message::{Standing, Status};
+use crate::transport::message::{Details, Standing, Status};
 use crate::transport::window::Window;
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -20,6 +22,9 @@ use tokio::time::{sleep, sleep_until};
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A member whose last answer is older is not chosen for anything.
 const FRESH: Duration = Duration::from_millis(1_500);
+/// A second process of a member counts once it has kept calling for this long, and until it has been
+/// silent for as long. A restart looks like one for a moment.
+pub(crate) const DUPLICATE_AFTER: Duration = Duration::from_secs(3);
 
 /// The result of the last attempt to ask a member.
 #[derive(Clone, Debug)]
@@ -38,10 +43,45 @@ struct Peer {
     asked_at: Option<Instant>,
     /// When it has last answered one of Raft's requests.
     responded_at: Option<Instant>,
+    /// Where it has last said that clients reach it.
+    client_addresses: Option<Vec<ClientAddress>>,
+    /// The callers with its name that are not the process at its address, by their run.
+    duplicates: BTreeMap<u64, Duplicate>,
     /// Cuts the pause before the next request short.
     wake: Arc<Notify>,
     pacer: Arc<Pacer>,
     task: JoinHandle<()>,
+}
+
+struct Duplicate {
+    address: IpAddr,
+    first_call: Instant,
+    last_call: Instant,
+}
+
+impl Peer {
+    fn fresh_run(&self) -> Option<u64> {
+        match &self.contact {
+            Contact::Answered(status) if self.asked_at?.elapsed() < FRESH => Some(status.run),
+            _ => None,
+        }
+    }
+
+    fn note_caller(&mut self, run: u64, address: IpAddr) {
+        self.duplicates
+            .retain(|_, duplicate| duplicate.last_call.elapsed() < DUPLICATE_AFTER);
+        if self.fresh_run().is_none_or(|own| own == run) {
+            return;
+        }
+
+        let now = Instant::now();
+        let duplicate = self.duplicates.entry(run).or_insert(Duplicate {
+            address,
+            first_call: now,
+            last_call: now,
+        });
+        duplicate.last_call = now;
+    }
 }
 
 impl Drop for Peer {
@@ -60,6 +100,7 @@ pub(crate) struct Peers {
 impl Peers {
     /// Begins or ends asking, according to the present members.
     pub(crate) fn follow_members(&self, local: &Arc<Local>) {
+        local.follow_addresses();
         let members = local.members();
         let mut peers = lock(&self.by_name);
         peers.retain(|name, _| members.get(name).is_some());
@@ -79,6 +120,8 @@ impl Peers {
                     contact: Contact::None,
                     asked_at: None,
                     responded_at: None,
+                    client_addresses: None,
+                    duplicates: BTreeMap::new(),
                     wake,
                     pacer,
                     task,
@@ -107,15 +150,19 @@ impl Peers {
     }
 
     /// Asks a caller at its own address at once, if what it says is news.
-    pub(crate) fn on_greeted(&self, caller: &Status) {
-        let peers = lock(&self.by_name);
-        let Some(peer) = peers.get(&caller.name) else {
+    pub(crate) fn on_greeted(&self, caller: &Status, address: IpAddr) {
+        let mut peers = lock(&self.by_name);
+        let Some(peer) = peers.get_mut(&caller.name) else {
             return;
         };
+        let is_known_duplicate = peer.duplicates.contains_key(&caller.run);
+        peer.note_caller(caller.run, address);
 
         let is_news = match &peer.contact {
+            Contact::Answered(known) if known.run != caller.run => !is_known_duplicate,
             Contact::Answered(known) => {
-                known.run != caller.run || known.serving_term() != caller.serving_term()
+                known.serving_term() != caller.serving_term()
+                    || known.is_stopping() != caller.is_stopping()
             }
             Contact::None | Contact::Silent(_) => true,
             Contact::Refused(_) => false,
@@ -127,21 +174,36 @@ impl Peers {
 
     /// Returns whether another process has just answered at the caller's address.
     pub(crate) fn has_other_run(&self, caller: &Status) -> bool {
-        let status = self.fresh_status(&caller.name);
-        status.is_some_and(|status| status.run != caller.run)
+        let run = self.fresh_run(&caller.name);
+        run.is_some_and(|run| run != caller.run)
     }
 
-    fn fresh_status(&self, name: &str) -> Option<Box<Status>> {
-        let peers = lock(&self.by_name);
-        let peer = peers.get(name)?;
-        match &peer.contact {
-            Contact::Answered(status) if peer.asked_at?.elapsed() < FRESH => Some(status.clone()),
-            _ => None,
-        }
+    /// Returns the run that has just answered at a member's address.
+    pub(crate) fn fresh_run(&self, name: &str) -> Option<u64> {
+        lock(&self.by_name).get(name)?.fresh_run()
     }
 
     pub(crate) fn is_fresh(&self, name: &str) -> bool {
-        self.fresh_status(name).is_some()
+        self.fresh_run(name).is_some()
+    }
+
+    /// Returns the name and the address of each second process of a member.
+    pub(crate) fn duplicates(&self) -> Vec<(String, IpAddr)> {
+        let mut found = Vec::new();
+        for (name, peer) in lock(&self.by_name).iter() {
+            for duplicate in peer.duplicates.values() {
+                let has_lasted = duplicate.last_call - duplicate.first_call >= DUPLICATE_AFTER;
+                if has_lasted && duplicate.last_call.elapsed() < DUPLICATE_AFTER {
+                    found.push((name.clone(), duplicate.address));
+                }
+            }
+        }
+        found
+    }
+
+    /// Returns where clients reach a member, which may be down by now.
+    pub(crate) fn client_addresses(&self, name: &str) -> Option<Vec<ClientAddress>> {
+        lock(&self.by_name).get(name)?.client_addresses.clone()
     }
 
     /// Returns whether a member has answered the last request.
@@ -182,6 +244,7 @@ impl Peers {
                     journal_format: status.journal_format,
                     time_scale: status.time_scale,
                     members: status.members.clone(),
+                    details: status.details.clone(),
                 });
             }
         }
@@ -228,8 +291,13 @@ impl Peers {
             (_, Contact::None) => false,
         };
 
-        if let Contact::Answered(_) = contact {
+        if let Contact::Answered(status) = &contact {
             peer.asked_at = Some(asked_at);
+            if let Some(details) = &status.details
+                && !details.client_addresses.is_empty()
+            {
+                peer.client_addresses = Some(details.client_addresses.clone());
+            }
         }
         peer.contact = contact;
         is_news
@@ -245,6 +313,19 @@ pub(crate) struct OtherMember {
     pub(crate) journal_format: u32,
     pub(crate) time_scale: u32,
     pub(crate) members: Members,
+    pub(crate) details: Option<Details>,
+}
+
+impl OtherMember {
+    pub(crate) fn is_voting(&self) -> bool {
+        let details = self.details.as_ref();
+        details.is_none_or(|details| details.is_voting)
+    }
+
+    /// Returns the run that it reaches at this member's address.
+    pub(crate) fn reached_run(&self) -> Option<u64> {
+        self.details.as_ref()?.receiver_run
+    }
 }
 
 async fn poll(local: Arc<Local>, name: String, wake: Arc<Notify>, pacer: Arc<Pacer>) {
@@ -268,6 +349,7 @@ async fn poll(local: Arc<Local>, name: String, wake: Arc<Notify>, pacer: Arc<Pac
                 let status = caller.status.clone();
                 connection = Some(caller);
                 local.follow_clock(&status);
+                local.relays.set_stopping(&name, status.is_stopping());
                 Contact::Answered(Box::new(status))
             }
             Err(Failure::Io(error)) => Contact::Silent(error.to_string()),
@@ -309,9 +391,24 @@ async fn await_silence(local: &Local, name: &str) {
 }
 
 async fn ask(local: &Local, name: &str, connection: Option<Caller>) -> Result<Caller, Failure> {
-    let Some(mut caller) = connection else {
-        return Caller::connect(local, name).await;
+    if let Some(mut caller) = connection {
+        match caller.greet_again(local).await {
+            Ok(()) => return Ok(caller),
+            Err(error) if error.kind() == ErrorKind::TimedOut => return Err(error.into()),
+            // A member closes the connections that have used a secret which it no longer has.
+            Err(_) => {}
+        }
+    }
+
+    let failure = match Caller::connect(local, name).await {
+        Ok(caller) => return Ok(caller),
+        Err(failure) => failure,
     };
-    caller.greet_again(local).await?;
-    Ok(caller)
+    if let Some(address) = local.other_address(name)
+        && let Ok(caller) = Caller::connect_to(local, &address).await
+    {
+        local.use_address(&address);
+        return Ok(caller);
+    }
+    Err(failure)
 }

@@ -1,7 +1,9 @@
 //! A member that belongs to a set: it runs Raft, and acts on Raft's state and on time.
 
 mod dissolution;
+mod housekeeping;
 mod leadership;
+mod readiness;
 
 use crate::Raft;
 use crate::end::End;
@@ -17,6 +19,7 @@ use leadership::Leadership;
 use openraft::async_runtime::watch::WatchReceiver;
 use packhorse_consensus::backoff::ElectionBackoff;
 use packhorse_consensus::types::{Metrics, random};
+use readiness::Readiness;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
@@ -31,6 +34,8 @@ const TAKE_OVER_TICK: Duration = Duration::from_millis(5);
 const UNLINK_DELAY: Duration = Duration::from_secs(1);
 /// The longest that changes stay without a checkpoint.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(30);
+/// After this time without an entry, a checkpoint makes the files independent of the log.
+const IDLE_CHECKPOINT_DELAY: Duration = Duration::from_secs(2);
 
 struct Replica {
     local: Arc<Local>,
@@ -40,6 +45,11 @@ struct Replica {
     stalls: Stalls,
     progress: Progress,
     checkpoint_at: Instant,
+    last_applied: Option<u64>,
+    applied_at: Instant,
+    /// When this run has begun, until it has seen a leader.
+    started_at: Option<Instant>,
+    readiness: Readiness,
     dissolution: Dissolution,
     /// The mirror was complete at the last update.
     was_complete: bool,
@@ -67,6 +77,7 @@ pub(crate) async fn run(local: Arc<Local>, on_started: impl FnOnce()) -> Result<
     on_started();
     local.peers.announce();
     tokio::spawn(crate::verify::run(Arc::clone(&local)));
+    tokio::spawn(housekeeping::run(Arc::clone(&local)));
 
     let replica = Replica {
         leadership: Leadership::new(Arc::clone(&local), raft.clone()),
@@ -77,6 +88,10 @@ pub(crate) async fn run(local: Arc<Local>, on_started: impl FnOnce()) -> Result<
         stalls: Stalls::default(),
         progress: Progress::default(),
         checkpoint_at: Instant::now(),
+        last_applied: None,
+        applied_at: Instant::now(),
+        started_at: Some(Instant::now()),
+        readiness: Readiness::default(),
         dissolution: Dissolution::default(),
     };
     replica.run().await
@@ -123,11 +138,12 @@ impl Replica {
         let others = local.peers.in_set(local.storage().identity.set_id);
 
         self.dissolution.update(&local, &others)?;
-        self.pace_elections(&metrics);
+        self.pace_elections(&metrics, &others);
         self.find_stalled(&metrics, &others);
         self.follow_progress(&others);
         self.leadership.update(&metrics, &others).await?;
         self.follow_leader(&metrics, &others);
+        self.readiness.update(&local, &metrics, &others);
         self.report_completion();
         self.maintain_log(&metrics, &others).await
     }
@@ -188,13 +204,36 @@ impl Replica {
         self.was_complete = is_complete;
     }
 
-    fn pace_elections(&mut self, metrics: &Metrics) {
+    /// Returns whether another member may have entries that this one lacks, soon after a start. If a
+    /// disk has lost confirmed entries, those survive only if that member is elected.
+    fn awaits_better_candidate(&self, others: &[OtherMember]) -> bool {
+        let local = &self.local;
+        let grace = local.timing.start_grace();
+        if self.started_at.is_none_or(|at| at.elapsed() >= grace) {
+            return false;
+        }
+
+        let own = local.storage().log.with(|state| state.last);
+        let mut details = others.iter().filter_map(|other| other.details.as_ref());
+        let contacts = local.peers.contacts();
+        details.any(|details| details.last_entry > own)
+            || contacts.iter().any(|(name, _)| !local.peers.answers(name))
+    }
+
+    fn pace_elections(&mut self, metrics: &Metrics, others: &[OtherMember]) {
         if leadership::is_established(metrics) {
             self.backoff.on_leader(metrics.vote.leader_id.term);
         }
+        if self.local.with(|state| state.leader.is_some()) {
+            self.started_at = None;
+        }
 
-        let has_resigned = self.local.with(|state| state.resignation.is_some());
-        let is_allowed = !has_resigned && self.backoff.allows_election(Instant::now());
+        let is_barred = self
+            .local
+            .with(|state| state.resignation.is_some() || state.is_duplicate);
+        let is_allowed = !is_barred
+            && self.backoff.allows_election(Instant::now())
+            && !self.awaits_better_candidate(others);
         let config = self.raft.runtime_config();
         if config.is_elect_enabled() != is_allowed {
             config.elect(is_allowed);
@@ -226,6 +265,8 @@ impl Replica {
         let mut target = None;
         if is_member
             && let Some(leader) = serving
+            && leader.reached_run().is_none_or(|run| run == local.run)
+            && !local.with(|state| state.is_duplicate)
             && let Some(member) = members.get(&leader.name).cloned()
             && let Some(term) = leader.standing.serving_term
         {
@@ -267,7 +308,13 @@ impl Replica {
         let backlog = storage.mirror.backlog();
         let elapsed = self.checkpoint_at.elapsed();
 
+        let applied = storage.mirror.applied();
+        if std::mem::replace(&mut self.last_applied, applied) != applied {
+            self.applied_at = Instant::now();
+        }
+
         let is_due = purge > checkpointed
+            || elapsed.min(self.applied_at.elapsed()) >= IDLE_CHECKPOINT_DELAY
             || backlog.entry_bytes >= storage.log.layout().capacity_bytes() / 8
             || (backlog.has_unlinked && elapsed >= UNLINK_DELAY)
             || elapsed >= CHECKPOINT_INTERVAL;

@@ -1,18 +1,16 @@
 //! The state of a set as one member sees it, for operators.
 
-use crate::change::Key;
+mod alarms;
+
 use crate::local::Local;
 use crate::members::{MemberAddress, Members};
 use crate::peers::Contact;
 use crate::storage::Storage;
-use crate::transport::message::{Stage, Standing};
+use crate::transport::message::{Stage, Standing, Status};
 use openraft::async_runtime::watch::WatchReceiver;
 use packhorse_consensus::types::ReplicaId;
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
-
-/// A member that has copied this often without catching up raises an alarm.
-const MAX_COPY_ROUNDS: u32 = 3;
 
 /// What a member does in its set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,21 +76,29 @@ pub struct Report {
     pub alarms: Vec<Alarm>,
 }
 
+/// Returns whether this member serves, or relays and could stand in for any other.
+pub(crate) fn is_ready(local: &Local) -> bool {
+    if local.with(|state| state.serves().is_none()) {
+        return local.with(|state| state.leader.is_some() && state.is_voting && !state.is_stopping);
+    }
+
+    // A leader keeps its lease while its followers answer, even if they can store nothing.
+    let stalled = local.with(|state| state.stalled.clone());
+    let members = local.members();
+    let is_working = |member: &&MemberAddress| {
+        let name = &member.name;
+        *name == local.options.name || (local.peers.answers(name) && !stalled.contains(name))
+    };
+    let working = members.all().iter().filter(is_working).count();
+    stalled.is_empty() || working * 2 > local.with(|state| state.voters.len())
+}
+
 pub(crate) fn report(local: &Local) -> Report {
     let metrics = local
         .raft
         .get()
         .map(|raft| raft.metrics().borrow_watched().clone());
-    let mut voters = BTreeSet::new();
-    if let Some(metrics) = &metrics {
-        // During a change, a majority needs both the old and the new voters.
-        let sets = metrics
-            .committed_membership_config
-            .membership()
-            .get_joint_config();
-        let is_in_all = |voter: &ReplicaId| sets.iter().all(|set| set.contains(voter));
-        voters.extend(metrics.membership_config.voter_ids().filter(is_in_all));
-    }
+    let voters = BTreeSet::from_iter(local.with(|state| state.voters.clone()));
 
     let stalled = local.with(|state| state.stalled.clone());
     let own = local.greeting("").status;
@@ -118,6 +124,7 @@ pub(crate) fn report(local: &Local) -> Report {
         let standing = standing_of(local, contact.map(|(_, contact)| contact));
         let mut described = describe(member, standing, leader.as_deref(), known_voters, watermark);
         let is_behind = stalled.contains(&member.name)
+            || (leader.is_some() && !contact.is_some_and(|(_, contact)| is_voting(contact)))
             || is_lagging(local, &described)
             || must_copy(local, &described);
         if described.role == Role::Follower && is_behind {
@@ -148,14 +155,32 @@ pub(crate) fn report(local: &Local) -> Report {
         members,
         alarms: Vec::new(),
     };
+    let view = alarms::View {
+        local,
+        report: &report,
+        statuses: Vec::from_iter(
+            contacts
+                .iter()
+                .filter_map(|(_, contact)| status_of(contact)),
+        ),
+        has_majority,
+        watermark,
+    };
+    report.alarms = view.alarms();
     report
-        .alarms
-        .extend(availability_alarm(local, &report, has_majority));
-    report.alarms.extend(space_alarm(&report, watermark));
-    report.alarms.extend(damage_alarm(local));
-    report.alarms.extend(lag_alarm(local));
-    report.alarms.extend(settings_alarm(local, &contacts));
-    report
+}
+
+fn status_of(contact: &Contact) -> Option<&Status> {
+    match contact {
+        Contact::Answered(status) => Some(status),
+        _ => None,
+    }
+}
+
+/// Returns false if a member says that it could not stand in for another.
+fn is_voting(contact: &Contact) -> bool {
+    let details = status_of(contact).and_then(|status| status.details.as_ref());
+    details.is_none_or(|details| details.is_voting && !details.is_stopping)
 }
 
 /// Returns the free space that the member `name` requires of a majority, or 0 if unknown.
@@ -263,152 +288,4 @@ fn lag_bytes(storage: &Storage, applied: Option<u64>, newest: u64) -> u64 {
     // The log may grow between the two readings.
     let missing = log.bytes_after(applied);
     missing.saturating_sub(log.bytes_after(Some(newest)))
-}
-
-fn availability_alarm(local: &Local, report: &Report, has_majority: bool) -> Option<Alarm> {
-    if local.storage.get().is_none() {
-        let reason = local.with(|state| state.waits_for.clone());
-        return Some(Alarm {
-            code: "replica-set-not-founded",
-            text: format!("this member belongs to no replica set yet: {reason}"),
-        });
-    }
-
-    if let Some(successor) = local.storage().mirror.value(Key::Successor) {
-        let successor = String::from_utf8_lossy(&successor);
-        return Some(Alarm {
-            code: "replica-dissolved",
-            text: format!(
-                "the replica set is dissolved in favor of member {successor}; if that member has crashed, start it as before; if it runs as a single broker, stop this one; if its disk is lost, see `packhorse replica recover --help`"
-            ),
-        });
-    }
-
-    let is_listed = report
-        .members
-        .iter()
-        .any(|member| member.member.name == report.name);
-    if !is_listed || local.with(|state| state.is_removed) {
-        return Some(Alarm {
-            code: "replica-removed",
-            text: "this member was removed from its replica set; stop it".into(),
-        });
-    }
-
-    let mut missing = Vec::new();
-    for member in &report.members {
-        let name = &member.member.name;
-        match (&member.problem, member.role) {
-            (Some(problem), _) => missing.push(format!("member {name} is unreachable ({problem})")),
-            (None, Role::CatchingUp) => missing.push(format!("member {name} is catching up")),
-            (None, _) => {}
-        }
-    }
-    let missing = missing.join(", ");
-
-    if !has_majority && report.leader.is_none() {
-        return Some(Alarm {
-            code: "replica-no-majority",
-            text: format!(
-                "nothing is confirmed without a majority: {missing}; start the missing members, or if they are lost for good, see `packhorse replica recover --help`"
-            ),
-        });
-    }
-    if missing.is_empty() {
-        return None;
-    }
-    Some(Alarm {
-        code: "replica-degraded",
-        text: format!(
-            "{missing}; further failures that the set tolerates: {}",
-            report.tolerated_failures
-        ),
-    })
-}
-
-fn space_alarm(report: &Report, watermark: u64) -> Option<Alarm> {
-    let mut low = Vec::new();
-    for member in &report.members {
-        if let Some(free_bytes) = member.free_bytes
-            && member.is_low_on_space
-        {
-            let name = &member.member.name;
-            low.push(format!("member {name} has {} MiB free", free_bytes >> 20));
-        }
-    }
-    if low.is_empty() {
-        return None;
-    }
-
-    let is_low_leader =
-        |member: &MemberReport| member.role == Role::Leader && member.is_low_on_space;
-    let advice = if report.members.iter().any(is_low_leader) {
-        ", or let a member with more space lead (`packhorse replica hand-over`)"
-    } else {
-        ""
-    };
-    Some(Alarm {
-        code: "replica-disk-low",
-        text: format!(
-            "{}; producers stop unless the leader and a majority have {} MiB (data.min_free_bytes), so free some space there{advice}",
-            low.join(", "),
-            watermark.div_ceil(1 << 20)
-        ),
-    })
-}
-
-fn damage_alarm(local: &Local) -> Option<Alarm> {
-    let why = local.with(|state| state.suspicion.clone())?;
-    Some(Alarm {
-        code: "replica-damage",
-        text: format!("this member's copy may be damaged, and is compared with the others: {why}"),
-    })
-}
-
-fn lag_alarm(local: &Local) -> Option<Alarm> {
-    let rounds = local.with(|state| state.copy_rounds);
-    if rounds < MAX_COPY_ROUNDS || local.storage.get()?.mirror.is_complete() {
-        return None;
-    }
-
-    Some(Alarm {
-        code: "replica-cannot-catch-up",
-        text: format!(
-            "clients write faster than this member copies, which it has tried {rounds} times; raise replication.log_bytes on the leader, reduce the load, or check this member's disk and link"
-        ),
-    })
-}
-
-fn settings_alarm(local: &Local, contacts: &[(String, Contact)]) -> Option<Alarm> {
-    let options = &local.options;
-    let mut differences = Vec::new();
-
-    if let Some(stored) = local.stored_members()
-        && stored.at_addresses_of(&options.members) != options.members
-    {
-        differences.push(format!("replication.members must become {stored}"));
-    }
-    for (name, contact) in contacts {
-        let Contact::Answered(status) = contact else {
-            continue;
-        };
-
-        let settings = BTreeSet::from_iter(options.settings.keys().chain(status.settings.keys()));
-        for setting in settings {
-            if options.settings.get(setting) != status.settings.get(setting) {
-                differences.push(format!("{setting} differs on member {name}"));
-            }
-        }
-    }
-
-    if differences.is_empty() {
-        return None;
-    }
-    Some(Alarm {
-        code: "replica-settings-differ",
-        text: format!(
-            "a take-over would change the broker's behavior: {}",
-            differences.join(", ")
-        ),
-    })
 }

@@ -6,9 +6,10 @@ use crate::copy::{CHUNK_BYTES, fetch_chunk_promptly, with_mirror};
 use crate::disk::Name;
 use crate::local::Local;
 use crate::mirror::{Mirror, PAGE_BYTES};
+use crate::peers::OtherMember;
 use crate::transport::client::Caller;
 use crate::transport::message::{ChunkContent, ChunkRequest};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::ops::Range;
 use std::sync::{Arc, mpsc};
@@ -17,12 +18,15 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::sleep;
 
 const LAG_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// A deferred read is repeated several times within this.
+const AWAITED_FOR: Duration = Duration::from_secs(2);
 
 struct Request {
     number: u64,
     range: Range<u64>,
-    /// Dropping it ends the caller's wait.
-    _done: mpsc::Sender<()>,
+    may_defer: bool,
+    /// Takes whether the read is deferred.
+    done: mpsc::Sender<bool>,
 }
 
 /// Restores pages for the threads of the journal, each of which waits for its request.
@@ -42,25 +46,88 @@ impl Restorer {
         Restorer(unbounded_channel().0)
     }
 
-    /// Blocks until the pages are restored, or no member has them.
-    pub(crate) fn restore(&self, number: u64, range: Range<u64>) {
-        let (done, ended) = mpsc::channel();
+    /// Blocks until the pages are restored, or no member that answers has them. Returns whether the
+    /// read must be repeated later, because another member may have them. That needs `may_defer`.
+    pub(crate) fn restore(&self, number: u64, range: Range<u64>, may_defer: bool) -> bool {
+        let (done, is_deferred) = mpsc::channel();
         let request = Request {
             number,
             range,
-            _done: done,
+            may_defer,
+            done,
         };
-        if self.0.send(request).is_ok() {
-            let _ = ended.recv();
-        }
+        self.0.send(request).is_ok() && is_deferred.recv().unwrap_or(false)
     }
 }
 
 async fn serve(local: Arc<Local>, mut requests: UnboundedReceiver<Request>) {
     while let Some(request) = requests.recv().await {
-        if !restore(&local, request.number, request.range.clone()).await {
-            local.change(|state| state.has_served_damage = true);
+        let is_deferred = restore_or_defer(&local, &request).await;
+        // The tenure may have ended meanwhile.
+        let _ = request.done.send(is_deferred);
+    }
+}
+
+async fn restore_or_defer(local: &Local, request: &Request) -> bool {
+    let number = request.number;
+    let (is_awaited, is_skipped) = local.with(|state| {
+        let damage = &state.damage;
+        (damage.is_awaited(number), damage.skipped.contains(&number))
+    });
+    let must_wait = request.may_defer && !is_skipped && is_any_copy_missing(local, number);
+
+    // The comparison of the copies keeps trying to restore a file that is awaited.
+    let is_tried = !(must_wait && is_awaited);
+    if is_tried && restore(local, number, request.range.clone()).await {
+        return false;
+    }
+
+    local.change(|state| {
+        if must_wait {
+            state.damage.awaited.insert(number, Instant::now());
+        } else {
+            state.has_served_damage = true;
         }
+    });
+    must_wait
+}
+
+/// Returns whether a member that may have an intact copy of the file cannot be asked now.
+fn is_any_copy_missing(local: &Local, number: u64) -> bool {
+    let storage = local.storage();
+    let others = local.peers.in_set(storage.identity.set_id);
+    let file = storage.mirror.file_by_number(number);
+    let changed = file.map(|file| file.changed);
+
+    let is_behind = |other: &OtherMember| other.standing.applied < changed && !other.is_voting();
+    others.len() + 1 < local.members().all().len() || others.iter().any(is_behind)
+}
+
+/// The damaged files that the running journal has tried to read, by number.
+#[derive(Default)]
+pub(crate) struct Damage {
+    /// Those whose reads are deferred, with the time of the last attempt.
+    awaited: BTreeMap<u64, Instant>,
+    /// Those for which an operator has ended the wait.
+    skipped: BTreeSet<u64>,
+}
+
+impl Damage {
+    fn is_awaited(&self, number: u64) -> bool {
+        let attempt = self.awaited.get(&number);
+        attempt.is_some_and(|at| at.elapsed() < AWAITED_FOR)
+    }
+
+    pub(crate) fn is_any_awaited(&self) -> bool {
+        self.awaited.keys().any(|number| self.is_awaited(*number))
+    }
+
+    /// Lets the deferred reads go on. Returns whether there were any.
+    pub(crate) fn skip_awaited(&mut self) -> bool {
+        let was_any_awaited = self.is_any_awaited();
+        self.skipped
+            .extend(std::mem::take(&mut self.awaited).into_keys());
+        was_any_awaited
     }
 }
 

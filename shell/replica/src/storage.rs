@@ -11,6 +11,8 @@ use std::sync::Arc;
 
 /// The log takes at most this fraction of its volume.
 const VOLUME_PER_LOG: u64 = 16;
+/// Enough for a new segment of the default size, and for the entries that are in flight.
+const MAX_RESERVE_BYTES: u64 = 128 << 20;
 
 pub(crate) struct Storage {
     pub(crate) log: Log,
@@ -36,6 +38,13 @@ pub(crate) fn layout(disk: &dyn Disk, log_bytes: u64) -> Layout {
     Layout::of(log_bytes.min(volume_bytes / VOLUME_PER_LOG))
 }
 
+fn reserve_bytes(disk: &dyn Disk, log: Layout) -> u64 {
+    let volume_bytes = disk.volume().map_or(0, |volume| volume.total_bytes);
+    MAX_RESERVE_BYTES
+        .min(2 * log.capacity_bytes())
+        .min(volume_bytes / VOLUME_PER_LOG)
+}
+
 /// Opens the log and the mirror. If they do not fit together, the log starts anew.
 pub(crate) fn open_parts(
     disk: &Arc<dyn Disk>,
@@ -44,10 +53,11 @@ pub(crate) fn open_parts(
 ) -> io::Result<(Log, Mirror)> {
     let layout = layout(&**disk, log_bytes);
     let mirror = Mirror::open(Arc::clone(disk))?;
-    let (mut log, mut is_damaged) = Log::open(Arc::clone(disk), layout, on_failure.clone())?;
+    let applied = mirror.with(|manifest| manifest.meta.last_log_id);
+    let (mut log, mut is_damaged) =
+        Log::open(Arc::clone(disk), layout, applied, on_failure.clone())?;
 
     // The mirror applies only flushed entries, and the log purges only after a checkpoint.
-    let applied = mirror.with(|manifest| manifest.meta.last_log_id);
     let (purged, last) = log.with(|state| (state.purged, state.last));
     let index = |entry: Option<EntryId>| entry.map(|entry| entry.index);
     // A crash can come between the installation of a snapshot and the purge that follows it.
@@ -58,7 +68,7 @@ pub(crate) fn open_parts(
     if has_gap || is_inverted {
         log.stop();
         remove_log(&**disk)?;
-        (log, _) = Log::open(Arc::clone(disk), layout, on_failure)?;
+        (log, _) = Log::open(Arc::clone(disk), layout, None, on_failure)?;
         is_damaged = true;
     }
 
@@ -118,13 +128,21 @@ impl Storage {
             watermark: log.watermark(),
         };
 
+        // A needless write would advance the watermark, and so hide a rollback from the others.
+        let mut records = Vec::new();
+        if log.with(|state| state.identity) != Some(identity) || log.was_repaired() {
+            records.push(Record::Identity(identity));
+        }
+
         // A new log begins where the mirror is.
-        let mut records = vec![Record::Identity(identity)];
         let applied = mirror.with(|manifest| manifest.meta.last_log_id);
         if log.with(|state| state.last) < applied {
             records.extend(applied.map(Record::Purge));
         }
         log.write(records).await?;
+        mirror
+            .reserve
+            .start(reserve_bytes(mirror.disk(), log.layout()));
 
         Ok(Storage {
             last_at_start: last_index(&log),
@@ -141,6 +159,24 @@ impl Storage {
         // A leader may have removed entries that were never committed.
         let last_to_replay = self.last_at_start.min(last_index(&self.log));
         self.mirror.is_complete() && self.mirror.applied() >= last_to_replay
+    }
+
+    /// Returns the last entry that this member has and knows to be committed.
+    pub(crate) fn last_committed(&self) -> Option<EntryId> {
+        let applied = self.mirror.with(|manifest| manifest.meta.last_log_id);
+        let recorded = self.mirror.history().last();
+        self.log.last_committed([applied, recorded])
+    }
+
+    /// Returns the last applied entry, if this run has received it.
+    pub(crate) fn applied_since_start(&self) -> Option<EntryId> {
+        let applied = self.mirror.with(|manifest| manifest.meta.last_log_id);
+        applied.filter(|entry| Some(entry.index) > self.last_at_start)
+    }
+
+    /// Returns whether a follower's further entries must wait for its mirror.
+    pub(crate) fn is_full(&self) -> bool {
+        self.mirror.reserve.is_pausing() || self.log.is_full(self.mirror.applied())
     }
 
     /// Returns how far the log is durable now.

@@ -31,8 +31,10 @@ use tokio::sync::Notify;
 
 /// Space that is left for the manifest and the file system's metadata.
 const MARGIN_BYTES: u64 = 128 << 10;
-/// A write without a sync waits while this many bytes of such writes are not applied.
+/// A write without a sync waits while this many bytes of such writes are not applied. The limit is
+/// lower on a small volume, because the followers' reserve must have room for them.
 const MAX_EARLY_BYTES: u64 = 4 << 20;
+const MIN_EARLY_BYTES: u64 = 256 << 10;
 
 /// The journal's files for as long as this member leads. Every operation fails once that has ended,
 /// and may have taken effect nevertheless.
@@ -165,6 +167,23 @@ impl Tenure {
         last.is_some_and(|entry| entry.leader_id == self.leader) && number < manifest.next_proposal
     }
 
+    /// Deletes the large messages that a recovery has found no entry for. A single broker keeps them in
+    /// case its last block was damaged rather than torn, which a set can tell.
+    ///
+    /// # Errors
+    /// The tenure has ended.
+    pub fn empty_attic(&self) -> Result<(), IoError> {
+        for (name, _) in self.list(Dir::Attic)? {
+            self.propose(Change::Unlink(name.into()));
+        }
+        Ok(())
+    }
+
+    /// Makes the first proposal, which changes nothing but differs from that of any other tenure.
+    pub(crate) fn propose_fingerprint(&self, random: u64) {
+        self.propose(Change::Unlink(Path(format!("{random:016x}"))));
+    }
+
     pub(crate) fn renew_lease(&self, sent: Instant, duration: Duration) {
         self.lease.renew(sent, duration);
     }
@@ -252,6 +271,8 @@ impl Tenure {
 
     /// Forgets the early writes that are applied, and waits until few enough are left.
     fn limit_early_writes(&self) -> IoResult {
+        let max_bytes =
+            (self.mirror.reserve.target_bytes() / 4).clamp(MIN_EARLY_BYTES, MAX_EARLY_BYTES);
         loop {
             let mut queue = lock(&self.queue);
             let Some(oldest) = queue.early.front().map(|write| write.number) else {
@@ -261,7 +282,7 @@ impl Tenure {
                 queue.early.pop_front();
                 continue;
             }
-            if queue.early_bytes() <= MAX_EARLY_BYTES {
+            if queue.early_bytes() <= max_bytes {
                 return Ok(IoDone::Done);
             }
 
@@ -323,20 +344,46 @@ impl Tenure {
         self.limit_early_writes()
     }
 
-    /// Reads a file, and first has damaged pages restored. What stays damaged is left to the journal.
-    fn read_restoring(&self, file: FileEntry, offset: u64, length: u32) -> io::Result<Bytes> {
+    /// Reads a file, and first has damaged pages restored. What stays damaged is left to the journal,
+    /// unless the read is deferred.
+    fn read_restoring(
+        &self,
+        file: FileEntry,
+        offset: u64,
+        length: u32,
+        may_defer: bool,
+    ) -> io::Result<Option<Bytes>> {
         if let Ok(read) = self.mirror.read(file.number, offset, length)
             && read.is_intact
         {
-            return Ok(read.bytes);
+            return Ok(Some(read.bytes));
         }
 
         // The file may have been unlinked meanwhile.
         if self.mirror.file_by_number(file.number).is_some() {
             let end = file.length.min(offset + u64::from(length));
-            self.restorer.restore(file.number, offset..end);
+            if self.restorer.restore(file.number, offset..end, may_defer) {
+                return Ok(None);
+            }
         }
-        Ok(self.mirror.read(file.number, offset, length)?.bytes)
+        Ok(Some(self.mirror.read(file.number, offset, length)?.bytes))
+    }
+
+    fn read_file(
+        &self,
+        name: FileName,
+        offset: u64,
+        length: u32,
+        may_defer: bool,
+    ) -> Result<Option<Bytes>, IoError> {
+        self.await_early_writes(Some(name))?;
+        let bytes = self.read_restoring(self.file(name)?, offset, length, may_defer);
+
+        // The next leader may have changed the file.
+        if self.has_ended() {
+            return Err(ended());
+        }
+        bytes.map_err(io_error)
     }
 
     /// Runs an operation that changes `HEAD`. The journal only ever replaces all of it.
@@ -377,14 +424,19 @@ impl ReplicatedFiles for Tenure {
             return Ok(head.slice(start..head.len().min(start + length as usize)));
         }
 
-        self.await_early_writes(Some(name))?;
-        let bytes = self.read_restoring(self.file(name)?, offset, length);
+        let may_defer = false;
+        let bytes = self.read_file(name, offset, length, may_defer)?;
+        Ok(bytes.expect("it is not deferred"))
+    }
 
-        // The next leader may have changed the file.
-        if self.has_ended() {
-            return Err(ended());
-        }
-        bytes.map_err(io_error)
+    fn read_or_defer(
+        &self,
+        name: FileName,
+        offset: u64,
+        length: u32,
+    ) -> Result<Option<Bytes>, IoError> {
+        let may_defer = true;
+        self.read_file(name, offset, length, may_defer)
     }
 
     fn run(&self, op: DiskOp) -> IoResult {

@@ -38,14 +38,14 @@ const SMALL_LOG: Layout = Layout {
     file_bytes: 16 << 10,
 };
 
-fn leader(term: u64) -> LeaderId {
+pub(crate) fn leader(term: u64) -> LeaderId {
     LeaderId {
         term,
         node_id: 1.into(),
     }
 }
 
-fn entry(term: u64, index: u64, proposal: &Numbered) -> Entry {
+pub(crate) fn entry(term: u64, index: u64, proposal: &Numbered) -> Entry {
     Entry {
         log_id: EntryId::new(leader(term), index),
         payload: EntryPayload::Normal(Proposal(proposal.to_bytes())),
@@ -107,7 +107,7 @@ impl StoreBuilder<Types, Log, StateMachine, StopsLog> for Builder {
     async fn build(&self) -> Result<(StopsLog, Log, StateMachine), StorageError<Types>> {
         let disk: Arc<dyn Disk> = Arc::new(SimulatedDisk::default());
         let mirror = Mirror::open(Arc::clone(&disk)).unwrap();
-        let (log, _) = Log::open(disk, SMALL_LOG, |error| panic!("{error}")).unwrap();
+        let (log, _) = Log::open(disk, SMALL_LOG, None, |error| panic!("{error}")).unwrap();
 
         let machine = StateMachine::start(Arc::new(mirror), log.clone()).unwrap();
         Ok((StopsLog(log.clone()), log, machine))

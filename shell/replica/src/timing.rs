@@ -61,6 +61,11 @@ impl Timing {
         self.millis(10_000)
     }
 
+    /// How long a member that has just started leaves the first election to one that may have more.
+    pub(crate) fn start_grace(self) -> Duration {
+        self.millis(2_000)
+    }
+
     /// How long a leader waits for its successor.
     pub(crate) fn hand_over(self) -> Duration {
         self.millis(3_000)
@@ -78,6 +83,8 @@ impl Timing {
             // A leader that hears nobody falls silent in between, so that the others can elect.
             quorum_loss_probe_interval: Some(3 * ELECTION_MAX_MS * scale),
             backoff: Some("100ms 100ms 100ms".into()),
+            // A member that has set its copy aside keeps its vote, and begins with an empty log.
+            allow_log_reversion: Some(true),
             broadcast_submitted_on_append: Some(true),
             // The core must answer heartbeats while the mirror waits for its disk.
             enable_unbounded_state_machine_buffer: Some(true),

@@ -6,7 +6,10 @@ mod commits;
 pub(crate) mod connection;
 pub(crate) mod handshake;
 pub(crate) mod message;
+pub(crate) mod resolver;
+pub(crate) mod secrets;
 pub(crate) mod server;
+pub(crate) mod socket;
 mod tls;
 pub(crate) mod window;
 

@@ -22,6 +22,7 @@ mod exit_marker;
 #[cfg(feature = "failpoints")]
 mod failpoints;
 mod groups;
+mod in_force;
 mod journal;
 mod lifecycle;
 mod listeners;
@@ -52,6 +53,7 @@ mod value;
 pub use backend::{Backend, OpenContext, Opened};
 pub use config::{LogFormat, ServeConfig};
 pub use exit::ExitReason;
+pub use in_force::keep_configuration;
 pub use load::{Effective, Flags, Mistake, Origin};
 pub use packhorse_http::values::{
     find_address_setting, parse_address_setting, parse_duration, parse_millis, parse_size,

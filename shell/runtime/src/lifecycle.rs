@@ -12,7 +12,7 @@ use crate::network::{Network, Reachable};
 use crate::ready::{self, Ready, ReadyFile};
 use crate::registry::Registry;
 use crate::reload::{Reloadable, Reloader};
-use crate::replica::Membership;
+use crate::replica::{self, Membership, Recipient};
 use crate::shards::{self, Event, Process};
 use crate::{catalog_log, definitions, descriptors, listeners, postgres, signals, tls, users};
 use packhorse_auth::Accounts;
@@ -21,7 +21,7 @@ use packhorse_http::{Gateway, HttpLimits, Node, Phase, Server};
 use packhorse_net::{Bound, Handshaker, Mailbox, Post};
 use packhorse_tls::SharedServerTls;
 use sd_notify::NotifyState;
-use std::net::{SocketAddr, TcpListener};
+use std::net::TcpListener;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender};
 use std::thread::JoinHandle;
@@ -43,13 +43,8 @@ pub(crate) struct Running {
     shards: Vec<JoinHandle<()>>,
     events: Receiver<Event>,
     ready: Ready,
-    relayed: Option<Relayed>,
-}
-
-/// Where the other members of a replica set pass their clients.
-struct Relayed {
-    membership: Arc<Membership>,
-    listeners: Vec<(&'static str, SocketAddr)>,
+    /// With what takes the clients of the other members.
+    replica_set: Option<(Arc<Membership>, Recipient)>,
 }
 
 impl Running {
@@ -102,7 +97,10 @@ impl Running {
 
         let addresses = bound.iter().map(|(_, address)| *address);
         users::check_exposure(&config.effective, &accounts, addresses)?;
-        node.set_listeners(bound.clone());
+        if let Some(membership) = &membership {
+            replica::publish_addresses(membership, &config.effective, &bound);
+        }
+        node.set_listeners(bound);
 
         let reachable = Reachable {
             plain: amqp.iter().map(Bound::address).collect(),
@@ -126,15 +124,14 @@ impl Running {
 
         // Reloads begin before the store is open, because a standby can wait for that indefinitely.
         // New address rules then wait in the mailboxes, ahead of any client.
-        start_reloads(
-            reloader,
-            config,
-            &node,
-            &mailboxes,
-            &network,
-            &accounts,
-            tls.as_ref(),
-        )?;
+        let mut reloadable = reloadable_parts(&node, &mailboxes, &network, &accounts, tls.as_ref());
+        if let Some(membership) = &membership {
+            membership.set_reloader(&reloader);
+            reloadable.push(Box::new(Arc::clone(membership)));
+        }
+        reloader
+            .start(config.effective.clone(), reloadable, Arc::clone(&node))
+            .map_err(|error| ExitReason::system("start the reload thread", &error))?;
 
         // Open the store. A standby waits here for its lease, and a follower until it leads.
         let services = Services {
@@ -259,6 +256,7 @@ impl Running {
         ready.messages = messages;
         ready.recovery_ms = claimed_at.unwrap_or(started).elapsed().as_millis() as u64;
 
+        let layers = layered.layers(&config.effective, tls.as_ref())?;
         let handshaker = layered.start(
             &config.effective,
             tls.as_ref(),
@@ -266,11 +264,14 @@ impl Running {
             connections.amqp,
             process,
         )?;
+        let recipient = handshaker.as_ref().map(|handshaker| Recipient {
+            node: Arc::clone(&node),
+            handshaker: handshaker.mailbox(),
+            layers,
+            http: http.relayed_clients(),
+        });
         Ok(Running {
-            relayed: membership.map(|membership| Relayed {
-                membership,
-                listeners: bound,
-            }),
+            replica_set: membership.zip(recipient),
             http,
             handshaker,
             node,
@@ -293,7 +294,7 @@ impl Running {
 
         self.node.enter(Phase::Stopping);
         // After a hand-over the process goes on, and a service manager must not wait for its end.
-        if self.relayed.is_none() || signals::is_shutdown_requested() {
+        if self.replica_set.is_none() || signals::is_shutdown_requested() {
             ready::notify(&[NotifyState::Stopping]);
         }
         if let Some(handshaker) = self.handshaker.take() {
@@ -323,8 +324,8 @@ impl Running {
     fn serve(&self, config: &ServeConfig) -> Result<(), ExitReason> {
         release_all_free_memory();
         self.node.enter(Phase::Ready);
-        if let Some(relayed) = &self.relayed {
-            relayed.membership.begin_serving(relayed.listeners.clone());
+        if let Some((membership, recipient)) = &self.replica_set {
+            membership.begin_serving(recipient.clone());
         }
 
         let mut file = config
@@ -412,16 +413,14 @@ fn start_http(
         .map_err(|error| ExitReason::system("start HTTP", &error))
 }
 
-/// Starts the reload thread, with all parts of the broker that can change while it runs.
-fn start_reloads(
-    reloader: Reloader,
-    config: &ServeConfig,
+/// Returns the parts of every broker that can change while it runs.
+fn reloadable_parts(
     node: &Arc<Node>,
     mailboxes: &Arc<[Arc<Mailbox>]>,
     network: &Arc<Network>,
     accounts: &Arc<Accounts>,
     tls: Option<&SharedServerTls>,
-) -> Result<(), ExitReason> {
+) -> Vec<Box<dyn Reloadable>> {
     let rules = crate::addresses::Reload(Arc::clone(mailboxes));
     let mut reloadable: Vec<Box<dyn Reloadable>> = vec![
         Box::new(Arc::clone(network)),
@@ -432,10 +431,7 @@ fn start_reloads(
         node.set_tls(tls.clone());
         reloadable.push(Box::new(tls.clone()));
     }
-
-    reloader
-        .start(config.effective.clone(), reloadable, Arc::clone(node))
-        .map_err(|error| ExitReason::system("start the reload thread", &error))
+    reloadable
 }
 
 /// Creates the gateway through which the management API sends commands to the shards.

@@ -9,6 +9,7 @@ use packhorse_net::{
     WebSocketOptions,
 };
 use packhorse_tls::SharedServerTls;
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
@@ -319,7 +320,21 @@ impl Layered {
             .collect()
     }
 
-    /// Starts accepting. Without listeners there is no thread to start.
+    /// Returns the handshakes of each scheme of [`Layered::sockets`].
+    pub(crate) fn layers(
+        &self,
+        settings: &Effective,
+        tls: Option<&SharedServerTls>,
+    ) -> Result<BTreeMap<&'static str, Layers>, Mistake> {
+        let amqp = if is_amqp_auto(settings)? { AUTO } else { AMQP };
+        let mut layers = BTreeMap::from([(AMQP.name, amqp.layers(settings, tls)?)]);
+        for (scheme, _) in &self.0 {
+            layers.insert(scheme.name, scheme.layers(settings, tls)?);
+        }
+        Ok(layers)
+    }
+
+    /// Starts accepting. Without listeners or relayed clients there is no thread to start.
     pub(crate) fn start(
         self,
         settings: &Effective,
@@ -335,7 +350,7 @@ impl Layered {
                 listeners.push((listener, layers.clone()));
             }
         }
-        if listeners.is_empty() {
+        if listeners.is_empty() && !crate::replica::is_configured(settings) {
             return Ok(None);
         }
 

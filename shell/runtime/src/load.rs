@@ -15,9 +15,10 @@ use packhorse_http::DefinitionsFile;
 use packhorse_http::values::UNLIMITED_RETENTION;
 use packhorse_model::AddressRule;
 use packhorse_sql::Database;
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
-use std::io::{self, Read};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use toml::de::{DeTable, DeValue};
@@ -27,7 +28,7 @@ use variables::Variable;
 const MAX_FILE_BYTES: usize = 1 << 20;
 
 /// Where a value comes from.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub enum Origin {
     /// The built-in default.
     Default,
@@ -124,6 +125,13 @@ pub struct Effective {
     pub(crate) definitions: Option<Arc<DefinitionsFile>>,
 }
 
+/// The settings of an [`Effective`] without its tables, for the process that replaces this one.
+#[derive(Deserialize, Serialize)]
+pub(crate) struct SettingValues {
+    values: BTreeMap<String, (Value, Origin)>,
+    source: Option<PathBuf>,
+}
+
 impl Effective {
     /// Combines the defaults, the file that `flags` names, `environment` and `flags`. Each
     /// overrides the ones before it.
@@ -185,6 +193,27 @@ impl Effective {
         // Only now is it known whether a flag or the environment names the database.
         new.warn_of_unlimited_retention();
         Ok(new)
+    }
+
+    pub(crate) fn to_values(&self) -> SettingValues {
+        let values = self.values.iter();
+        SettingValues {
+            values: values
+                .map(|(name, entry)| (name.to_string(), entry.clone()))
+                .collect(),
+            source: self.source.clone(),
+        }
+    }
+
+    /// Takes the values that were in force in the previous process. They differ from those of its file
+    /// where a reload has left a change to a restart.
+    pub(crate) fn restore(&mut self, mut previous: SettingValues) {
+        self.source = previous.source;
+        for (name, entry) in &mut self.values {
+            if let Some(value) = previous.values.remove(*name) {
+                *entry = value;
+            }
+        }
     }
 
     /// Sets a value that the process which started this one has chosen.
@@ -636,10 +665,7 @@ fn syntax_hint(line: &str) -> Option<String> {
 
 /// Reads a file in UTF-8, or in UTF-16 with a byte order mark as Windows tools save it.
 pub(crate) fn read_text(path: &Path) -> io::Result<String> {
-    let mut bytes = Vec::new();
-    std::fs::File::open(path)?
-        .take(MAX_FILE_BYTES as u64 + 1)
-        .read_to_end(&mut bytes)?;
+    let bytes = crate::in_force::read(path, MAX_FILE_BYTES as u64 + 1)?;
     if bytes.len() > MAX_FILE_BYTES {
         return Err(io::Error::other(format!(
             "it must be at most {MAX_FILE_BYTES} bytes"

@@ -5,12 +5,11 @@
 
 use crate::backend::Services;
 use crate::load::{Effective, Mistake};
-use crate::logging;
+use crate::{in_force, logging, signals};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
 use std::process::Command;
 use std::sync::{Mutex, MutexGuard};
 
@@ -31,8 +30,6 @@ pub(crate) enum Start {
 /// This program, and what one of its processes passes to the next.
 pub(crate) struct Relaunch {
     pub(crate) start: Start,
-    /// It is resolved at the start, because an upgrade may replace the running file.
-    program: PathBuf,
     inherited: BTreeMap<String, String>,
     /// What this process has chosen by itself, and its successors must not choose differently.
     settings: Mutex<BTreeMap<&'static str, String>>,
@@ -45,11 +42,8 @@ impl Relaunch {
             .and_then(|json| serde_json::from_str(&json).ok());
         let (start, inherited) = handover.unwrap_or_default();
 
-        let program = std::env::current_exe()
-            .unwrap_or_else(|_| std::env::args_os().next().unwrap_or_default().into());
         Relaunch {
             start,
-            program,
             inherited,
             settings: Mutex::default(),
         }
@@ -58,6 +52,9 @@ impl Relaunch {
     /// Returns `own` with the values that the previous process has passed on.
     pub(crate) fn inherit(&self, own: &Effective) -> Result<Effective, Mistake> {
         let mut effective = own.clone();
+        if let Some(values) = in_force::take_inherited_values() {
+            effective.restore(values);
+        }
         for (name, value) in &self.inherited {
             effective.inherit(name, value)?;
         }
@@ -101,18 +98,31 @@ impl Relaunch {
                 .map(|(name, value)| (*name, value.to_string())),
         );
 
-        let mut command = Command::new(&self.program);
+        // An upgrade may have replaced the program's file, and takes effect only with a restart.
+        let mut arguments = std::env::args_os();
+        let name = arguments.next().unwrap_or_default();
+        let program = packhorse_os::running_program().unwrap_or_else(|_| name.clone().into());
+
+        let mut command = Command::new(program);
         command
-            .args(std::env::args_os().skip(1))
+            .arg0(name)
+            .args(arguments)
+            .env_remove(in_force::VARIABLE)
             .env(HANDOVER, serde_json::json!((start, settings)).to_string());
         command
     }
 
     /// Replaces this process with a new one. Returns only if that fails, and then says why.
     pub(crate) fn execute(&self, start: Start) -> String {
+        let mut command = self.command(start, &[]);
+        if let Err(error) = in_force::pass_on(&mut command) {
+            tracing::warn!("the configuration is read again, because it cannot be kept: {error}");
+        }
+
         logging::flush();
-        let error = self.command(start, &[]).exec();
-        let program = self.program.display();
+        signals::hold_until_watched();
+        let error = command.exec();
+        let program = command.get_program().display();
         format!("{program} cannot be run as a standby: {error}; start again")
     }
 }

@@ -4,15 +4,17 @@
 //! Reloads have their own thread, so that a file that blocks cannot delay a shutdown.
 
 use crate::config::ServeConfig;
+use crate::in_force;
 use crate::load::Effective;
 use packhorse_http::{Node, ReloadRequest};
+use packhorse_replica::Reloaded;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::{Duration, SystemTime};
 
-const WATCHED: [&str; 7] = [
+const WATCHED: [&str; 9] = [
     "tls.cert",
     "tls.key",
     "tls.client_ca",
@@ -20,6 +22,8 @@ const WATCHED: [&str; 7] = [
     "cluster.ca_file",
     "cluster.cert_file",
     "cluster.key_file",
+    "replication.secret_file",
+    "replication.previous_secret_file",
 ];
 
 /// Puts a prepared state into effect.
@@ -40,6 +44,8 @@ pub(crate) trait Reloadable: Send {
 enum Trigger {
     Signal,
     Http(ReloadRequest),
+    /// Another member of the replica set, which waits for the result.
+    Member(Sender<Reloaded>),
 }
 
 /// Collects requests, which wait until `start`. Sending fails only if the broker did not start.
@@ -58,6 +64,18 @@ impl Reloader {
     pub(crate) fn on_signal(&self) -> impl Fn() + Send + use<> {
         let sender = self.sender.clone();
         move || drop(sender.send(Trigger::Signal))
+    }
+
+    /// Returns the function that reloads for another member of the replica set.
+    pub(crate) fn for_members(&self) -> impl Fn() -> Reloaded + Send + Sync + use<> {
+        let triggers = self.sender.clone();
+        move || {
+            let (sender, result) = channel();
+            let _ = triggers.send(Trigger::Member(sender));
+            result
+                .recv()
+                .unwrap_or_else(|_| Err("it is stopping".into()))
+        }
     }
 
     pub(crate) fn start(
@@ -90,25 +108,35 @@ fn run(
     let mut seen = file_versions(&settings);
 
     loop {
-        let (cause, request) = match triggers.recv_timeout(interval) {
-            Ok(Trigger::Signal) => ("SIGHUP", None),
-            Ok(Trigger::Http(request)) => ("HTTP request", Some(request)),
+        let trigger = match triggers.recv_timeout(interval) {
+            Ok(trigger) => Some(trigger),
             Err(RecvTimeoutError::Disconnected) => return,
             Err(_) if file_versions(&settings) == seen => continue,
-            Err(_) => ("a file has changed", None),
+            Err(_) => None,
         };
         seen = file_versions(&settings);
 
-        let result = catch_unwind(AssertUnwindSafe(|| reload(&mut settings, parts)))
+        let reload = || in_force::reload(|| reload(&mut settings, parts));
+        let result = catch_unwind(AssertUnwindSafe(reload))
             .unwrap_or_else(|_| Err("an internal error ended it; see the log".into()))
             .map_err(|error| {
                 format!("reload failed, so the previous configuration stays in use: {error}")
             });
 
         node.set_config(settings.to_json());
-        log(cause, &result);
-        if let Some(request) = request {
-            request.finish(result);
+        in_force::set_values(settings.to_values());
+        match trigger {
+            None => log("a file has changed", &result),
+            Some(Trigger::Signal) => log("SIGHUP", &result),
+            Some(Trigger::Http(request)) => {
+                log("HTTP request", &result);
+                request.finish(result);
+            }
+            Some(Trigger::Member(sender)) => {
+                log("request of another member", &result);
+                // It may have stopped waiting.
+                let _ = sender.send(result);
+            }
         }
     }
 }

@@ -1,12 +1,14 @@
 //! The backend whose journal a replica set keeps. The process follows until its member leads, and
 //! runs itself again when that ends.
 
+mod clients;
 mod follower;
 mod management;
 mod membership;
 mod settings;
 mod users;
 
+pub(crate) use clients::{Recipient, publish_addresses};
 pub(crate) use membership::Membership;
 pub(crate) use settings::{check_settings, is_configured};
 pub(crate) use users::ReplicatedUsers;
@@ -38,6 +40,7 @@ impl From<End> for ExitReason {
             End::InUse(text) | End::Restart(text) => ExitReason::InUse(text),
             End::Storage(text) => ExitReason::Storage(text),
             End::Listen(text) => ExitReason::Listen(text),
+            End::Diverged => ExitReason::Data(End::Diverged.to_string()),
             End::Dissolved => ExitReason::Stopped,
         }
     }
@@ -61,7 +64,6 @@ pub(crate) fn serve(config: ServeConfig) -> ExitReason {
         Ok(config) => {
             let backend = ReplicaBackend {
                 launcher: Arc::clone(&launcher),
-                max_relays: settings::max_relays(&config),
                 store: None,
             };
             run_process(config, backend)
@@ -86,6 +88,13 @@ impl Launcher {
         match membership.member.end() {
             Some(End::Dissolved) => convert_back(&membership.member),
             Some(End::Restart(why)) => self.start_over(&why, Start::SteppedDown),
+            Some(End::Diverged) => match membership.member.set_copy_aside() {
+                Ok(path) => {
+                    let why = format!("{}; it keeps them in {}", End::Diverged, path.display());
+                    self.start_over(&why, Start::SteppedDown)
+                }
+                Err(end) => end.into(),
+            },
             Some(end) => end.into(),
             None if has_led && has_stepped_down => match membership.journal_failure.get() {
                 Some(what) => {
@@ -122,7 +131,6 @@ fn convert_back(member: &Member) -> ExitReason {
 
 struct ReplicaBackend {
     launcher: Arc<Launcher>,
-    max_relays: usize,
     store: Option<DiskStore>,
 }
 
@@ -145,8 +153,7 @@ impl Backend for ReplicaBackend {
     type Store = ShardStore;
 
     fn descriptor_budget(&self, limit: u64) -> u64 {
-        let relays = 2 * self.max_relays as u64;
-        packhorse_disk::descriptor_budget(limit) + Member::DESCRIPTORS + relays
+        packhorse_disk::descriptor_budget(limit) + Member::DESCRIPTORS
     }
 
     fn connect(&mut self, config: &ServeConfig) -> Result<(), ExitReason> {
@@ -213,7 +220,8 @@ impl Backend for ReplicaBackend {
             scrubbed.member.report_damage(&what);
         });
         self.store = Some(recovered.store);
-        membership.lead(&tenure, services)?;
+        membership.lead(&tenure, services, &config.effective)?;
+        tenure.empty_attic().map_err(|_| deposed())?;
 
         services.network.set_backup(backup_id(member));
         crate::users::take_over(&config.effective, &services.accounts).map_err(|reason| {
@@ -224,7 +232,8 @@ impl Backend for ReplicaBackend {
             }
         })?;
 
-        let report = recovered.report;
+        let mut report = recovered.report;
+        report.orphans = 0;
         journal::warn_about_medium(&config.data, "replica");
         journal::log_recovery(&report, recovered.last_exit, &dir);
         Ok(Opened {

@@ -10,7 +10,7 @@ use std::path::Path;
 pub(crate) const HIDDEN: &str = "(hidden)";
 
 /// The value of a [`Kind::Secret`] setting.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, serde::Deserialize, serde::Serialize)]
 pub struct SecretText(pub(crate) String);
 
 impl fmt::Debug for SecretText {

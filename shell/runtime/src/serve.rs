@@ -12,7 +12,7 @@ use crate::lifecycle::Running;
 use crate::reload::Reloader;
 use crate::shards::{Event, PROGRESS_INTERVAL};
 use crate::temporary::TemporaryDirectory;
-use crate::{descriptors, logging, panics, postgres, ready, replica, signals};
+use crate::{descriptors, in_force, logging, panics, postgres, ready, replica, signals};
 use packhorse_http::{Node, Phase};
 use sd_notify::NotifyState;
 use std::io;
@@ -23,6 +23,8 @@ use std::time::{Duration, Instant};
 /// Time that the lifecycle thread gets to remove the ready file and drop the backend, once the exit
 /// is decided.
 const CLEANUP_TIMEOUT: Duration = Duration::from_millis(500);
+/// Time that a follower of a replica set gets to have its clients closed.
+const FOLLOWER_STOP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What the supervisor waits for.
 enum Notice {
@@ -106,15 +108,21 @@ fn run(config: ServeConfig, mut backend: impl Backend) -> io::Result<ExitReason>
 
     let timeout = config.shutdown_timeout();
     let sender = lifecycle.clone();
-    let node = Arc::new(Node::new(
+    let is_member = replica::is_configured(&config.effective);
+    in_force::set_values(config.effective.to_values());
+
+    let mut node = Node::new(
         config.broker.broker_name.clone(),
         config.effective.to_json(),
-    ));
+    );
+    node.started = in_force::started();
+    let node = Arc::new(node);
     let supervised = Arc::clone(&node);
 
     std::thread::Builder::new()
         .name("lifecycle".into())
         .spawn(move || {
+            in_force::keep_files_of_thread();
             let result = Running::start(&config, &mut backend, node, sender, events, reloader)
                 .and_then(|running| {
                     let _ = supervisor.send(Notice::Started);
@@ -129,7 +137,7 @@ fn run(config: ServeConfig, mut backend: impl Backend) -> io::Result<ExitReason>
             let _ = cleaned_up.send(());
         })?;
 
-    let reason = supervise(&supervised, &notices, &lifecycle, timeout);
+    let reason = supervise(&supervised, is_member, &notices, &lifecycle, timeout);
     let _ = lifecycle.send(Event::Exit(reason.clone()));
     let _ = cleanup.recv_timeout(CLEANUP_TIMEOUT);
     drop(temporary);
@@ -139,6 +147,7 @@ fn run(config: ServeConfig, mut backend: impl Backend) -> io::Result<ExitReason>
 /// Waits through start-up, service and shutdown, and returns as soon as the process should exit.
 fn supervise(
     node: &Node,
+    is_member: bool,
     notices: &Receiver<Notice>,
     lifecycle: &Sender<Event>,
     shutdown_timeout: Duration,
@@ -149,6 +158,12 @@ fn supervise(
         match notices.recv_timeout(PROGRESS_INTERVAL) {
             Ok(Notice::Started) => break,
             Ok(Notice::Finished(reason)) => return reason,
+            // A follower sees the signal by itself.
+            Ok(Notice::Signal(name)) if is_member && node.phase() != Phase::Recovering => {
+                tracing::info!("{name}: closing the clients of this member");
+                let _ = notices.recv_timeout(FOLLOWER_STOP_TIMEOUT);
+                return ExitReason::Stopped;
+            }
             Ok(Notice::Signal(name)) => {
                 tracing::info!("{name} during start-up: stopping immediately");
                 return ExitReason::Stopped;

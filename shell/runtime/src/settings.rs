@@ -72,7 +72,7 @@ pub const SETTINGS: &[Setting] = settings! {
     "broker.moved_connections_per_queue", Kind::Count(0, 10_000), Value::Number(12), "How many connections may move to the shard of one queue, which saves CPU time but puts them on one core; 0 leaves each on the shard that accepted it";
     "broker.busy_poll_us", Kind::Count(0, 10_000), Value::Number(0), "Microseconds that a busy thread polls before it sleeps, which trades CPU time for latency; 0 turns it off, as does a single core";
     "broker.shutdown_timeout_ms", Kind::Millis(100, HOUR_MS), Value::Number(25_000), "Time allowed for a graceful shutdown before the broker exits anyway; a node of a cluster takes longer while it stores non-persistent messages";
-    "broker.watch_files_ms", Kind::Millis(0, DAY_MS), Value::Number(0), "How often to look for changes to the configuration file, certificates and cluster.secret_file, and reload; 0 turns it off";
+    "broker.watch_files_ms", Kind::Millis(0, DAY_MS), Value::Number(0), "How often to look for changes to the configuration file, certificates and the secret files of a cluster or replica set, and reload; 0 turns it off";
     "data.dir", Kind::Text, text("./packhorse-data"), "Data directory; only one broker can use it at a time";
     "data.io", Kind::Choice(&["auto", "io_uring", "threads", "buffered"]), text("auto"), "How small journal blocks are flushed; auto means io_uring with direct I/O on ext4 and XFS if the system allows it, else threads; buffered means threads without direct I/O";
     "data.segment_bytes", Kind::Bytes(1 << 20, (4 << 30) - 4096), Value::Number(64 << 20), "Size of one journal file, rounded down to a multiple of 4096; reduced automatically on a small volume";
@@ -94,6 +94,8 @@ pub const SETTINGS: &[Setting] = settings! {
     "replication.listen", Kind::Listeners("tcp"), Value::List(Vec::new()), "Listen address for the other members; empty means this member's port on all interfaces, or its address if that is loopback";
     "replication.secret", Kind::Secret, text(""), "Secret of at least 16 bytes that all members share; it is never sent or shown";
     "replication.secret_file", Kind::Text, text(""), "File that holds the secret, instead of replication.secret";
+    "replication.previous_secret", Kind::Secret, text(""), "Secret that is accepted too, while the members change to a new one";
+    "replication.previous_secret_file", Kind::Text, text(""), "File that holds the previous secret, instead of replication.previous_secret";
     "replication.always_tls", Kind::Flag, Value::Flag(false), "Use TLS between members on loopback too";
     "replication.time_scale", Kind::Count(1, 10), Value::Number(1), "Factor for election timeouts, leases and the waits that depend on them; it must be the same on all members";
     "replication.log_bytes", Kind::Bytes(4 << 20, 1 << 40), Value::Number(512 << 20), "Size of the replicated log, from which a member catches up without copying files; reduced automatically on a small volume";

@@ -18,10 +18,9 @@ use packhorse_broker::{
 use packhorse_catalog::log::LogRequest;
 use packhorse_http::Gateway;
 use packhorse_model::{ConnectionId, Now, Seed, ShardId};
-use packhorse_net::{Ends, Host, Limits, Mailbox, Post, Reactor, ShardPoll};
+use packhorse_net::{Host, Limits, Mailbox, Post, Reactor, ShardPoll};
 use packhorse_store::Store;
 use std::io;
-use std::net::SocketAddr;
 use std::os::fd::BorrowedFd;
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, OnceLock};
@@ -125,15 +124,6 @@ impl Host for Process {
             (None, Some(membership)) => membership.may_serve(),
             (None, None) => true,
         }
-    }
-
-    fn relayed_ends(&self, source: SocketAddr) -> Option<Ends> {
-        self.membership.as_ref()?.relayed_ends(source)
-    }
-
-    fn is_relay_interrupted(&self, socket: BorrowedFd<'_>) -> bool {
-        let membership = self.membership.as_ref();
-        membership.is_some_and(|membership| membership.is_relay_interrupted(socket))
     }
 
     fn forward(&self, forward: Forward, mailbox: &Arc<Mailbox>) {

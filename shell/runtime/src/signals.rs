@@ -16,6 +16,17 @@ const LOGGED: [i32; 3] = [SIGUSR1, SIGUSR2, SIGALRM];
 
 static IS_SHUTDOWN_REQUESTED: LazyLock<Arc<AtomicBool>> = LazyLock::new(Arc::default);
 
+/// SIGXFSZ is not logged: the write that caused it reports an error, and may have been a write to the
+/// log.
+fn handled() -> Vec<i32> {
+    [&SHUTDOWN[..], &LOGGED, &[SIGHUP, SIGXFSZ]].concat()
+}
+
+/// Makes signals wait until the program that this thread executes has called [`watch`].
+pub(crate) fn hold_until_watched() {
+    packhorse_os::hold_signals(&handled(), true);
+}
+
 /// Starts a thread that calls `on_shutdown` with the name of each shutdown signal, until that
 /// returns false.
 pub(crate) fn watch(
@@ -26,9 +37,9 @@ pub(crate) fn watch(
         signal_hook::flag::register(signal, Arc::clone(&IS_SHUTDOWN_REQUESTED))?;
     }
 
-    // SIGXFSZ is not logged: the write that caused it reports an error, and may have been a write
-    // to the log.
-    let mut signals = Signals::new(SHUTDOWN.into_iter().chain(LOGGED).chain([SIGHUP, SIGXFSZ]))?;
+    let mut signals = Signals::new(handled())?;
+    packhorse_os::hold_signals(&handled(), false);
+
     let watch = move || {
         for signal in signals.forever() {
             let name = signal_name(signal).unwrap_or("signal");

@@ -9,7 +9,7 @@ use std::fmt;
 use toml::de::DeValue;
 
 /// A value of a setting.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Deserialize, serde::Serialize)]
 pub enum Value {
     /// A count, bytes or milliseconds.
     Number(u64),

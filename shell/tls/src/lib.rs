@@ -19,6 +19,7 @@ mod session;
 pub use certificate::peer_identity;
 pub use client::{ClientOptions, Verification, server_name};
 pub use error::{Error, explain};
+pub use pem::{read_start, set_file_reader};
 pub use pending::Pending;
 pub use rustls;
 pub use server::{ServerOptions, ServerTls, SharedServerTls};

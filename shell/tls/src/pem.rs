@@ -175,6 +175,26 @@ fn private_key(path: &Path) -> Result<Arc<dyn SigningKey>, Error> {
     Err(Error::file(path, problem))
 }
 
+/// Returns at most the given number of bytes of a file.
+type Reader = fn(&Path, u64) -> std::io::Result<Vec<u8>>;
+
+static READER: std::sync::OnceLock<Reader> = std::sync::OnceLock::new();
+
+/// Makes this process read PEM files through `reader`. Only the first call has an effect.
+pub fn set_file_reader(reader: Reader) {
+    READER.get_or_init(|| reader);
+}
+
+/// Returns at most `max_bytes` of a file.
+///
+/// # Errors
+/// It cannot be read.
+pub fn read_start(path: &Path, max_bytes: u64) -> std::io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    File::open(path)?.take(max_bytes).read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
 /// Reads a PEM file as normalized text. Refuses the binary formats that are mistaken for PEM.
 fn read(path: &Path) -> Result<String, Error> {
     // The other errors quote the path, which in this case could contain a private key.
@@ -184,9 +204,8 @@ fn read(path: &Path) -> Result<String, Error> {
         ));
     }
 
-    let mut bytes = Vec::new();
-    File::open(path)
-        .and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes))
+    let reader = READER.get().copied().unwrap_or(read_start);
+    let bytes = reader(path, MAX_FILE_BYTES + 1)
         .map_err(|error| Error::file(path, format!("cannot read the file: {error}")))?;
     if bytes.len() as u64 > MAX_FILE_BYTES {
         return Err(Error::file(

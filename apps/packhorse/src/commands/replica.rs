@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 const STATUS: &str = "/api/v1/replicas";
 const MEMBERS: &str = "/api/v1/replicas/members";
 const HAND_OVER: &str = "/api/v1/replicas/hand-over";
+const SKIP_DAMAGE: &str = "/api/v1/replicas/skip-damage";
 const DISSOLVE: &str = "/api/v1/replicas/dissolve";
 
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -33,7 +34,9 @@ The old members must never be started again with their data.";
 pub(crate) enum Verb {
     /// Show the leader, each member's lag, and how many more failures the set tolerates
     Status(Online),
-    /// Add a member, which can then be started with an empty data directory
+    /// Add a member, or change the address of one that is down
+    ///
+    /// A new member can then be started with an empty data directory.
     Add {
         /// Its name, and the address at which the other members reach it
         #[arg(value_name = "NAME=HOST:PORT")]
@@ -50,11 +53,20 @@ pub(crate) enum Verb {
     },
     /// Make another member the leader, and wait up to 30 seconds until it leads
     ///
-    /// The leader shuts its broker down gracefully, so clients must reconnect.
+    /// The leader shuts its broker down gracefully, so clients must reconnect. The exit code is 1 if another member
+    /// than the chosen one is elected.
     HandOver {
         /// The member that is to lead; by default the leader chooses a follower
         #[arg(long, value_name = "NAME")]
         to: Option<String>,
+        #[command(flatten)]
+        online: Online,
+    },
+    /// Set damaged messages aside, instead of waiting for a member that may have them intact
+    SkipDamage {
+        /// Confirm that later messages overtake the damaged ones
+        #[arg(long)]
+        force: bool,
         #[command(flatten)]
         online: Online,
     },
@@ -96,6 +108,7 @@ pub(crate) fn run(verb: &Verb) -> CommandResult {
         Verb::Add { member, online } => add(member, online),
         Verb::Remove { name, online } => remove(name, online),
         Verb::HandOver { to, online } => hand_over(to.as_deref(), online),
+        Verb::SkipDamage { force, online } => skip_damage(*force, online),
         Verb::Dissolve { force, online } => dissolve(*force, online),
         Verb::Recover { data, force } => recover(data, *force),
     }
@@ -157,7 +170,7 @@ fn add(member: &MemberAddress, online: &Online) -> CommandResult {
     let show = |answer: Answer<ReplicaSetStatus>| {
         let members = member_list(&answer.body);
         outln!(
-            "member {name} added; start it with an empty data directory and --node {name} --replicas {members}"
+            "member {name} added; start it with its data directory, or an empty one, and --node {name} --replicas {members}"
         );
         outln!("give the other members the same list before their next start");
     };
@@ -193,10 +206,9 @@ fn hand_over(to: Option<&str>, online: &Online) -> CommandResult {
                 outln!("member {} leads", escape(&leader));
             }
             if let Some(chosen) = to.filter(|chosen| *chosen != leader) {
-                errln!(
-                    "packhorse: warning: member {} was not elected",
-                    escape(chosen)
-                );
+                return Err(End::Refused(format!(
+                    "member {chosen} was not elected, and member {leader} leads instead; see `packhorse replica status`"
+                )));
             }
             return Ok(());
         }
@@ -214,6 +226,17 @@ fn poll_leader(online: &Online) -> Option<(String, Vec<u8>)> {
     let (_, response) = exchange(online, &Method::GET, STATUS, "", POLL_TIMEOUT).ok()?;
     let set: ReplicaSetStatus = serde_json::from_slice(&response).ok()?;
     Some((set.leader?, response))
+}
+
+fn skip_damage(is_confirmed: bool, online: &Online) -> CommandResult {
+    if !is_confirmed {
+        let why = "later messages would overtake the damaged ones, which a missing member may have intact; \
+                   repeat the command with --force to accept that";
+        return Err(End::Refused(why.into()));
+    }
+
+    let show = |_: Answer<ReplicaSetStatus>| outln!("the damaged messages are set aside");
+    request(online, Method::POST, SKIP_DAMAGE, "{}", show)
 }
 
 fn dissolve(is_confirmed: bool, online: &Online) -> CommandResult {

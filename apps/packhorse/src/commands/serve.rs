@@ -112,6 +112,7 @@ pub(crate) fn serve(args: &Start) -> CommandResult {
     #[cfg(feature = "planted")]
     crate::planted::choose().map_err(Mistake)?;
     packhorse_os::disable_huge_pages();
+    packhorse_runtime::keep_configuration();
 
     let mut settings = effective(&args.settings)?;
     if args.temporary {

@@ -3,7 +3,7 @@
 use crate::files::Files;
 use crate::read_only::ReadOnlyFiles;
 use crate::replicated::ReplicatedFiles;
-use packhorse_journal::{BlockingDisk, Dir, DiskOp, FileName, IoError, IoResult};
+use packhorse_journal::{BlockingDisk, Dir, DiskOp, FileName, IoDone, IoError, IoResult};
 use std::sync::Arc;
 
 pub(super) enum Medium {
@@ -24,6 +24,24 @@ impl Medium {
         match self {
             Medium::Local(files) => files.run(op),
             Medium::Replicated(files) => files.run(op),
+        }
+    }
+
+    /// Like [`Medium::run`], but returns `None` for a read that must be repeated later.
+    pub(super) fn run_or_defer(&self, op: DiskOp) -> Option<IoResult> {
+        match (self, op) {
+            (
+                Medium::Replicated(files),
+                DiskOp::Read {
+                    name,
+                    offset,
+                    length,
+                },
+            ) => {
+                let read = files.read_or_defer(name, offset, length).transpose()?;
+                Some(read.map(IoDone::Read))
+            }
+            (_, op) => Some(self.run(op)),
         }
     }
 

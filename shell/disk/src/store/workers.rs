@@ -3,8 +3,12 @@
 use super::{POISONED, Shared, flushers};
 use packhorse_journal::{DiskOp, FileName, IoId, Lane};
 use packhorse_model::ShardId;
+use std::collections::VecDeque;
 use std::sync::mpsc::{Receiver, SyncSender};
 use std::time::Duration;
+
+/// The pause before a deferred read is repeated.
+const DEFERRAL_US: u64 = 250_000;
 
 /// An operation that the log has handed out.
 #[derive(Clone)]
@@ -36,7 +40,7 @@ impl IssuedOp {
 /// If that thread is busy, it syncs the file itself, so that its writes cannot outrun the disk.
 pub(super) fn run_side(shared: &Shared, syncs: &SyncSender<IssuedOp>) {
     let mut wakes = Vec::new();
-    while let Some(issued) = wait_for_op(shared, Lane::Side) {
+    while let Some(issued) = wait_for_op(shared, Lane::Side, &mut VecDeque::new()) {
         if issued.syncs_large_file() && syncs.try_send(issued.clone()).is_ok() {
             continue;
         }
@@ -53,16 +57,29 @@ pub(super) fn run_syncs(shared: &Shared, syncs: &Receiver<IssuedOp>) {
     }
 }
 
-/// The loop of the read thread.
+/// A read that waits for a repair.
+struct Deferred {
+    issued: IssuedOp,
+    due_us: u64,
+}
+
+/// The loop of the read thread. Other reads overtake a deferred one, so only its queue waits.
 pub(super) fn run_reads(shared: &Shared) {
     let mut wakes = Vec::new();
-    while let Some(issued) = wait_for_op(shared, Lane::Read) {
-        issued.run(shared, &mut wakes);
+    let mut deferred = VecDeque::new();
+    while let Some(issued) = wait_for_op(shared, Lane::Read, &mut deferred) {
+        match shared.medium.run_or_defer(issued.op.clone()) {
+            Some(result) => shared.report(shared.lock(), Lane::Read, issued.id, result, &mut wakes),
+            None => deferred.push_back(Deferred {
+                issued,
+                due_us: shared.now().mono_us + DEFERRAL_US,
+            }),
+        }
     }
 }
 
 /// Returns the lane's next operation, or `None` when the store stops.
-fn wait_for_op(shared: &Shared, lane: Lane) -> Option<IssuedOp> {
+fn wait_for_op(shared: &Shared, lane: Lane, deferred: &mut VecDeque<Deferred>) -> Option<IssuedOp> {
     let condvar = if lane == Lane::Read {
         &shared.read
     } else {
@@ -84,6 +101,9 @@ fn wait_for_op(shared: &Shared, lane: Lane) -> Option<IssuedOp> {
             continue;
         }
 
+        if let Some(due) = deferred.pop_front_if(|first| first.due_us <= now.mono_us) {
+            return Some(due.issued);
+        }
         if let Some((id, op)) = state.log.next_io(lane, now) {
             return Some(IssuedOp { lane, id, op });
         }
@@ -94,7 +114,8 @@ fn wait_for_op(shared: &Shared, lane: Lane) -> Option<IssuedOp> {
         }
         shared.notify_workers(&state);
 
-        match state.log.next_deadline(lane) {
+        let repeat_us = deferred.front().map(|first| first.due_us);
+        match repeat_us.or(state.log.next_deadline(lane)) {
             Some(at_us) => {
                 let timeout = Duration::from_micros(at_us.saturating_sub(now.mono_us).max(1));
                 drop(condvar.wait_timeout(state, timeout).expect(POISONED));

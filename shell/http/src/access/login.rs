@@ -26,9 +26,16 @@ pub(crate) async fn authenticate(
     headers: &HeaderMap,
 ) -> Result<(Principal, Scheme), Problem> {
     let access = node.access();
-    if access.is_open() && node.replica_set().is_some_and(|set| set.has_users()) {
+    if access.is_open() && node.replica_set().is_some_and(|set| set.may_have_users()) {
         let detail = "this member has yet to get the users of its replica set; ask another member, \
                       or see this one's log for what it waits for";
+        if !headers.contains_key(header::AUTHORIZATION) {
+            return Err(Problem::new(
+                StatusCode::UNAUTHORIZED,
+                "login-required",
+                detail,
+            ));
+        }
         return Err(Problem::unavailable("users-unavailable", detail));
     }
     if access.is_open() && channel.loopback {

@@ -91,7 +91,7 @@ fn is_about_member(request: &Request) -> bool {
     match request.uri().path() {
         "/healthz" | "/readyz" | "/metrics" | "/api/v1/config/reload" => true,
         "/api/v1/replicas" => request.method().is_safe(),
-        _ => false,
+        path => crate::rabbitmq::is_process_check(path),
     }
 }
 
@@ -103,6 +103,7 @@ fn may_answer(set: &dyn ReplicaSet, request: &Request) -> bool {
             request.method().is_safe()
         }
         "/api/v1/config/reload" => set.has_other_leader(),
+        path if crate::rabbitmq::is_process_check(path) => set.has_other_leader(),
         _ => false,
     }
 }

@@ -82,13 +82,21 @@ pub(crate) struct LogFiles {
 /// What [`LogFiles::open`] has found.
 pub(crate) struct Content {
     pub(crate) entries: VecDeque<(EntryId, Location)>,
-    /// Flushed records were lost. The log has a new nonce, because it must not vote as before.
-    pub(crate) is_damaged: bool,
+    /// Flushed entries after the checkpoint were lost.
+    pub(crate) has_lost_entries: bool,
+    /// Damage has changed the state, which the next append stores.
+    pub(crate) is_repaired: bool,
 }
 
 impl LogFiles {
-    /// Reads the files, and allocates the missing ones as far as the disk has space.
-    pub(crate) fn open(disk: Arc<dyn Disk>, layout: Layout) -> io::Result<(LogFiles, Content)> {
+    /// Reads the files, and allocates the missing ones as far as the disk has space. Damage to the
+    /// entries up to `checkpoint` purges those. A log that may have lost anything else gets a new
+    /// nonce, because it must not vote as before.
+    pub(crate) fn open(
+        disk: Arc<dyn Disk>,
+        layout: Layout,
+        checkpoint: Option<EntryId>,
+    ) -> io::Result<(LogFiles, Content)> {
         let mut slots = Vec::new();
         for name in disk.list()? {
             if let Name::Log(slot) = name {
@@ -104,7 +112,9 @@ impl LogFiles {
             last_epoch,
             written,
             is_damaged,
-        } = recovery::recover(&*disk, &slots)?;
+            has_lost_state,
+            has_lost_entries,
+        } = recovery::recover(&*disk, &slots, checkpoint)?;
 
         let watermark = current.map(|(header, end)| Watermark {
             epoch: header.epoch,
@@ -119,9 +129,11 @@ impl LogFiles {
             // Begin a new file. Its first frame records the repair and the new nonce together, so a
             // crash cannot keep only one of them.
             current = None;
-            if let Some(identity) = &mut state.identity {
-                identity.replica.nonce = random()?;
-            }
+        }
+        if (has_lost_state || has_lost_entries)
+            && let Some(identity) = &mut state.identity
+        {
+            identity.replica.nonce = random()?;
         }
 
         let next_slot = slots.iter().max().map_or(0, |slot| slot + 1);
@@ -143,7 +155,8 @@ impl LogFiles {
 
         let content = Content {
             entries,
-            is_damaged,
+            has_lost_entries,
+            is_repaired: is_damaged,
         };
         Ok((files, content))
     }
@@ -164,6 +177,11 @@ impl LogFiles {
         self.free.push_back(self.next_slot);
         self.next_slot += 1;
         Ok(())
+    }
+
+    /// Makes an empty log continue where another has ended, so that it does not look rolled back.
+    pub(crate) fn continue_after(&mut self, watermark: Watermark) {
+        self.last_epoch = self.last_epoch.max(watermark.epoch);
     }
 
     pub(crate) fn state(&self) -> &State {

@@ -4,6 +4,7 @@
 use super::record::Record;
 use crate::disk::{self, Disk, Name, PAGE_BYTES};
 use bytes::Bytes;
+use openraft::EntryPayload;
 use packhorse_consensus::codec::Codec;
 use packhorse_consensus::struct_codec;
 use std::io;
@@ -51,6 +52,11 @@ impl Location {
 
     pub(super) fn length(self) -> u64 {
         self.length.into()
+    }
+
+    #[cfg(test)]
+    pub(crate) fn damage(self, disk: &crate::disk::simulated::SimulatedDisk) {
+        disk.flip_bit(Name::Log(self.slot), self.offset as usize);
     }
 
     /// Returns `None` if the file no longer holds the record.
@@ -129,47 +135,53 @@ impl Header {
         Some(payload)
     }
 
-    /// Passes each record of a file to `on_record`, up to the first invalid frame.
-    pub(super) fn scan(
-        &self,
-        slot: u32,
-        content: &Bytes,
-        mut on_record: impl FnMut(Record, Location),
-    ) -> io::Result<End> {
+    /// Returns the records of all valid frames of a file, and where the last of those ends. Entries
+    /// lack their payloads.
+    pub(super) fn scan(&self, slot: u32, content: &Bytes) -> io::Result<(Vec<Item>, usize)> {
+        let mut items = Vec::new();
+        let mut valid_end = PAGE_BYTES;
         let mut offset = PAGE_BYTES;
-        while let Some(mut payload) = self.payload_at(content, offset) {
+
+        while offset < content.len() {
+            let Some(mut payload) = self.payload_at(content, offset) else {
+                offset += PAGE_BYTES;
+                continue;
+            };
+
+            // A frame is flushed before the next one begins, so only the last can be torn.
+            if offset > valid_end {
+                items.push(Item::Damage);
+            }
+
             let end = offset + FRAME_HEADER_BYTES + payload.len();
             while !payload.is_empty() {
                 let start = end - payload.len();
-                let record = Record::decode(&mut payload).ok_or_else(|| {
+                let mut record = Record::decode(&mut payload).ok_or_else(|| {
                     let text = format!(
                         "replica/{} holds an unknown record; use the version that wrote it",
                         Name::Log(slot)
                     );
                     io::Error::new(io::ErrorKind::InvalidData, text)
                 })?;
+                if let Record::Entry(entry) = &mut record {
+                    entry.payload = EntryPayload::Blank;
+                }
 
                 let bytes = &content[start..end - payload.len()];
-                on_record(record, Location::of(bytes, slot, start));
+                items.push(Item::Record(record, Location::of(bytes, slot, start)));
             }
-            offset = end.next_multiple_of(PAGE_BYTES);
+            valid_end = end.next_multiple_of(PAGE_BYTES);
+            offset = valid_end;
         }
-
-        // A frame is flushed before the next one begins, so only the last can be torn.
-        let mut later = (offset..content.len()).step_by(PAGE_BYTES);
-        Ok(End {
-            offset,
-            is_damaged: later.any(|offset| self.payload_at(content, offset).is_some()),
-        })
+        Ok((items, valid_end))
     }
 }
 
-/// Where the valid frames of a file end.
-#[derive(Clone, Copy)]
-pub(super) struct End {
-    pub(super) offset: usize,
-    /// A valid frame follows the invalid one.
-    pub(super) is_damaged: bool,
+/// What a scan finds in a file.
+pub(super) enum Item {
+    Record(Record, Location),
+    /// Invalid frames that a valid one follows.
+    Damage,
 }
 
 fn pad(out: &mut Vec<u8>) {

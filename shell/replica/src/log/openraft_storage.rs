@@ -47,7 +47,7 @@ impl RaftLogStorage<Types> for Log {
         self.write(vec![Record::Vote(*vote)]).await
     }
 
-    /// Costs no flush: a member that loses this record learns it from the next leader.
+    /// Waits for no flush: a member that loses this record learns it from the next leader.
     async fn save_committed(&mut self, committed: Option<EntryId>) -> io::Result<()> {
         self.note(&Record::Committed(committed));
         lock(&self.0.inner).is_commit_withheld = false;

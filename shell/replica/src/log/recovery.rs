@@ -1,11 +1,11 @@
 //! Reads the log's files at a start.
 
 use super::files::UsedFile;
-use super::frames::{End, Header, Location};
+use super::frames::{Header, Item, Location};
 use super::record::{Record, State, index};
-use crate::disk::{Disk, Name, PAGE_BYTES};
+use crate::disk::{Disk, Name};
 use bytes::Bytes;
-use openraft::EntryPayload;
+use openraft::LogIdOptionExt;
 use packhorse_consensus::types::EntryId;
 use std::collections::VecDeque;
 use std::io;
@@ -25,16 +25,21 @@ pub(super) struct Found {
     pub(super) last_epoch: u64,
     /// The slots that have been written before.
     pub(super) written: Vec<u32>,
-    /// Flushed records are lost. The entries are those before the loss.
+    /// The state differs from what the files say, because of damage.
     pub(super) is_damaged: bool,
+    /// The damage may have hit the latest vote.
+    pub(super) has_lost_state: bool,
+    /// Flushed entries after the checkpoint are lost. The entries are those before the loss.
+    pub(super) has_lost_entries: bool,
 }
 
-/// The records of one file. Its entries lack their payloads.
+/// The content of one file.
 struct Scanned {
     slot: u32,
     header: Header,
-    records: Vec<(Record, Location)>,
-    end: End,
+    items: Vec<Item>,
+    /// Where the last valid frame ends.
+    end: usize,
 }
 
 impl Scanned {
@@ -48,31 +53,30 @@ impl Scanned {
             }
         }
 
-        let mut records = Vec::new();
-        let end = header.scan(slot, &Bytes::from(content), |mut record, location| {
-            if let Record::Entry(entry) = &mut record {
-                entry.payload = EntryPayload::Blank;
-            }
-            records.push((record, location));
-        })?;
+        let (items, end) = header.scan(slot, &Bytes::from(content))?;
         Ok(Scanned {
             slot,
             header,
-            records,
+            items,
             end,
         })
     }
 
-    /// Returns the last entry before this file.
-    fn predecessor(&self) -> Option<EntryId> {
-        match self.records.first() {
-            Some((Record::State(state), _)) => state.last,
+    /// Returns the state before this file, unless its first frame is damaged.
+    fn initial_state(&self) -> Option<&State> {
+        match self.items.first()? {
+            Item::Record(Record::State(state), _) => Some(state),
             _ => None,
         }
     }
 }
 
-pub(super) fn recover(disk: &dyn Disk, slots: &[u32]) -> io::Result<Found> {
+/// `checkpoint` is the last entry that the mirror has stored.
+pub(super) fn recover(
+    disk: &dyn Disk,
+    slots: &[u32],
+    checkpoint: Option<EntryId>,
+) -> io::Result<Found> {
     let mut headers = Vec::new();
     for &slot in slots {
         headers.extend(Header::read(disk, slot)?.map(|header| (slot, header)));
@@ -86,38 +90,42 @@ pub(super) fn recover(disk: &dyn Disk, slots: &[u32]) -> io::Result<Found> {
     };
 
     // The newest file has the state. Older ones are read back to the last purged entry.
-    let mut files = Vec::new();
+    let mut files = VecDeque::new();
+    let mut has_state = false;
     for (slot, header) in headers.into_iter().rev() {
-        let file = Scanned::read(disk, slot, header)?;
-        if files.is_empty() {
-            found.is_damaged |= file.end.is_damaged;
-            for (record, _) in &file.records {
-                found.state.apply(record);
-            }
-        }
-
         // Without a valid frame, the first write to the file was interrupted, or it is damaged.
-        if file.end.offset == PAGE_BYTES {
+        let file = Scanned::read(disk, slot, header)?;
+        if file.items.is_empty() {
             continue;
         }
-        let has_all = index(file.predecessor()) <= index(found.state.purged);
-        files.push(file);
-        if has_all {
+
+        let predecessor = file.initial_state().map(|state| state.last);
+        files.push_front(file);
+        if !has_state {
+            found.read_state(&files);
+            has_state = predecessor.is_some();
+        }
+        if predecessor.is_some_and(|last| index(last) <= index(found.state.purged)) {
             break;
         }
     }
 
-    if let Some(newest) = files.first() {
+    if let Some(newest) = files.back() {
         // A killed process may have left its last frame unflushed.
         disk.sync(Name::Log(newest.slot))?;
-        found.current = Some((newest.header, newest.end.offset));
-    }
-    for file in files.iter().rev() {
-        found.collect_entries(file);
+        found.current = Some((newest.header, newest.end));
     }
 
-    if !found.reaches(found.state.last) {
-        found.is_damaged = true;
+    found.collect_entries(&files);
+    found.is_damaged = found.has_lost_state || found.has_lost_entries;
+    if found.has_lost_entries
+        && let Some(checkpoint) = checkpoint.filter(|entry| Some(*entry) > found.state.purged)
+    {
+        found.state.apply(&Record::Purge(checkpoint));
+        found.collect_entries(&files);
+    }
+
+    if found.has_lost_entries {
         found.state.last = found.last();
     }
     if index(found.state.committed) > index(found.state.last) {
@@ -127,6 +135,16 @@ pub(super) fn recover(disk: &dyn Disk, slots: &[u32]) -> io::Result<Found> {
 }
 
 impl Found {
+    fn read_state(&mut self, files: &VecDeque<Scanned>) {
+        self.state = State::default();
+        for item in files.iter().flat_map(|file| &file.items) {
+            match item {
+                Item::Record(record, _) => self.state.apply(record),
+                Item::Damage => self.has_lost_state = true,
+            }
+        }
+    }
+
     fn last(&self) -> Option<EntryId> {
         let last = self.entries.back().map(|(entry, _)| *entry);
         last.or(self.state.purged)
@@ -144,26 +162,70 @@ impl Found {
         self.entries.truncate(count);
     }
 
-    /// Adds the entries of the next file, unless some before them are missing.
-    fn collect_entries(&mut self, file: &Scanned) {
-        let mut used = UsedFile {
-            slot: file.slot,
-            last_index: None,
-        };
+    /// Collects the entries that are not purged, up to the first one that is missing.
+    fn collect_entries(&mut self, files: &VecDeque<Scanned>) {
+        self.entries.clear();
+        self.used.clear();
+        self.has_lost_entries = false;
 
-        self.truncate_after(index(file.predecessor()));
-        if self.reaches(file.predecessor()) {
-            for (record, location) in &file.records {
-                match record {
-                    Record::Entry(entry) if Some(entry.log_id.index) > index(self.state.purged) => {
-                        self.entries.push_back((entry.log_id, *location));
-                        used.last_index = used.last_index.max(Some(entry.log_id.index));
-                    }
-                    Record::Truncate(last) => self.truncate_after(index(*last)),
-                    _ => {}
+        for file in files {
+            let mut used = UsedFile {
+                slot: file.slot,
+                last_index: None,
+            };
+            for item in &file.items {
+                self.collect(item);
+                if let Item::Record(Record::Entry(entry), _) = item {
+                    used.last_index = used.last_index.max(Some(entry.log_id.index));
                 }
             }
+            self.used.push_back(used);
         }
-        self.used.push_back(used);
+
+        self.has_lost_entries |= !self.reaches(self.state.last);
+    }
+
+    /// After damage, entries count as lost until a record shows that none is missing.
+    fn collect(&mut self, item: &Item) {
+        let Item::Record(record, location) = item else {
+            self.has_lost_entries = true;
+            return;
+        };
+
+        match record {
+            Record::State(state) => {
+                self.truncate_after(index(state.last));
+                self.has_lost_entries = !self.reaches(state.last);
+            }
+            Record::Entry(entry) => self.collect_entry(entry.log_id, *location),
+            Record::Truncate(last) => self.truncate_after(index(*last)),
+            Record::Committed(last) if self.reaches(*last) => self.has_lost_entries = false,
+            _ => {}
+        }
+    }
+
+    fn collect_entry(&mut self, entry: EntryId, location: Location) {
+        let first_index = self.state.purged.next_index();
+        if entry.index <= first_index {
+            self.entries.clear();
+            self.has_lost_entries = false;
+        }
+        if entry.index < first_index {
+            return;
+        }
+
+        // Damaged frames may have replaced the last entries with those of a later leader.
+        let last = self.last();
+        let leader = last.map(|last| last.leader_id);
+        let has_fitting_leader = if self.has_lost_entries {
+            leader == Some(entry.leader_id)
+        } else {
+            leader <= Some(entry.leader_id)
+        };
+
+        self.has_lost_entries = entry.index != last.next_index() || !has_fitting_leader;
+        if !self.has_lost_entries {
+            self.entries.push_back((entry, location));
+        }
     }
 }

@@ -65,6 +65,11 @@ impl Manifest {
         self.meta.last_log_id.map(|entry| entry.index)
     }
 
+    /// Returns the space that the files and their checksums take.
+    pub(crate) fn disk_bytes(&self) -> u64 {
+        self.files.values().map(|file| file.disk_bytes()).sum()
+    }
+
     /// Enters a file under a new number. Returns the file that had the path before.
     pub(crate) fn add_file(&mut self, path: Path, length: u64, changed: u64) -> Option<FileEntry> {
         let number = self.next_file;

@@ -9,10 +9,11 @@ use crate::peers::OtherMember;
 use crate::restore::Restorer;
 use crate::tenure::{Tenure, proposer};
 use crate::timing::Timing;
+use crate::transport::message::Stage;
 use crate::voters;
 use openraft::Instant as _;
 use openraft::LogIdOptionExt;
-use packhorse_consensus::types::{Metrics, ReplicaId};
+use packhorse_consensus::types::{Metrics, ReplicaId, random};
 use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -27,6 +28,9 @@ const TAKE_OVER: Duration = Duration::from_secs(1);
 /// A member that lacks disk space declines to lead once in this time. If it is elected again, no
 /// other member has managed to take over, and it serves the consumers.
 const DECLINE_INTERVAL: Duration = Duration::from_secs(60);
+/// How long other members must have had more space before a leader hands over. Their reports of it
+/// are older than its own.
+const LOW_SPACE_DELAY: Duration = Duration::from_secs(3);
 
 pub(super) struct Leadership {
     local: Arc<Local>,
@@ -42,6 +46,8 @@ pub(super) struct Leadership {
     transferred_at: Option<Instant>,
     voted_at: Option<Instant>,
     declined_at: Option<Instant>,
+    /// Since when producers would be better off under another leader.
+    low_on_space_since: Option<Instant>,
 }
 
 /// Returns whether this member has applied an entry of the current leader, and so all earlier ones.
@@ -76,6 +82,7 @@ impl Leadership {
             transferred_at: None,
             voted_at: None,
             declined_at: None,
+            low_on_space_since: None,
         }
     }
 
@@ -131,13 +138,17 @@ impl Leadership {
             if self.should_decline(&successors) {
                 return self.decline(metrics, successors[0]).await;
             }
-            self.begin_tenure(metrics);
+            self.begin_tenure(metrics, random()?);
         }
+        self.watch_space(metrics, &successors);
         self.support_tenure(metrics, others);
         Ok(())
     }
 
-    /// Returns the voters that could lead now, the most advanced first.
+    /// Returns the voters that could lead now, the best first.
+    ///
+    /// Among those that have caught up, that is the one which was started last. During a rolling
+    /// restart it is not the next to stop.
     fn successors<'a>(&self, metrics: &Metrics, others: &'a [OtherMember]) -> Vec<&'a OtherMember> {
         let mut successors = Vec::from_iter(others.iter().filter(|other| {
             !other.standing.avoids_leading
@@ -146,11 +157,16 @@ impl Leadership {
                 && self.local.peers.is_fresh(&other.name)
         }));
 
-        let stored = |other: &OtherMember| stored_index(metrics, other.standing.replica());
         successors.sort_by_key(|other| {
+            let stored = stored_index(metrics, other.standing.replica());
+            let newest = metrics.last_log_index.unwrap_or(0);
+            let lag = newest.saturating_sub(stored.unwrap_or(0));
+            let details = other.details.as_ref();
             (
                 other.standing.lacks_space_to_lead(),
-                std::cmp::Reverse(stored(other)),
+                lag / MAX_LAG_ENTRIES,
+                !other.is_voting(),
+                details.map_or(u64::MAX, |details| details.uptime_ms),
             )
         });
         successors
@@ -218,6 +234,41 @@ impl Leadership {
         !has_declined && successors.iter().any(has_space) && self.local.lacks_space_to_lead()
     }
 
+    /// Returns the member under which producers could go on, if they cannot under this one.
+    fn roomier_member(&self, metrics: &Metrics, successors: &[&OtherMember]) -> Option<String> {
+        let Stage::Joined(own) = self.local.stage() else {
+            return None;
+        };
+        if !own.is_running_out_of_space() {
+            return None;
+        }
+
+        // Each member of the majority must have the space that the new leader requires.
+        let majority = count_voters(metrics) / 2 + 1;
+        let chosen = successors.iter().find(|leader| {
+            let has_space =
+                |one: &OtherMember| one.standing.has_ample_space_under(&leader.standing);
+            let with_space = successors.iter().filter(|other| has_space(other));
+            has_space(leader) && with_space.count() >= majority
+        });
+        chosen.map(|member| member.name.clone())
+    }
+
+    /// Asks the broker to hand over gracefully, once another member has had more space for a while.
+    fn watch_space(&mut self, metrics: &Metrics, successors: &[&OtherMember]) {
+        let is_serving = self.local.with(|state| state.serves().is_some());
+        let roomier = self.roomier_member(metrics, successors);
+        if !is_serving || roomier.is_none() {
+            self.low_on_space_since = None;
+            return;
+        }
+
+        let since = self.low_on_space_since.get_or_insert_with(Instant::now);
+        if since.elapsed() >= LOW_SPACE_DELAY {
+            self.local.change(|state| state.roomier_member = roomier);
+        }
+    }
+
     /// Uses up this term without a tenure. If the successor does not take over in time, Raft begins
     /// an election.
     async fn decline(&mut self, metrics: &Metrics, successor: &OtherMember) -> io::Result<()> {
@@ -228,7 +279,7 @@ impl Leadership {
         self.transfer_to(successor).await
     }
 
-    fn begin_tenure(&mut self, metrics: &Metrics) {
+    fn begin_tenure(&mut self, metrics: &Metrics, random: u64) {
         let storage = self.local.storage();
         let mirror = Arc::clone(&storage.mirror);
         mirror.limit_content_to(metrics.last_applied.next_index().saturating_sub(1));
@@ -239,6 +290,8 @@ impl Leadership {
             self.restorer.clone(),
             self.local.timing,
         ));
+        tenure.propose_fingerprint(random);
+
         let proposer = proposer::run(Arc::clone(&tenure), self.raft.clone(), storage.log.clone());
         self.tenure = Some((Arc::clone(&tenure), tokio::spawn(proposer)));
         self.used_term = Some(metrics.current_term);

@@ -76,7 +76,7 @@ fn make_change(files: &mut Contents, random: &mut Random) -> Change {
 /// Does what a member does with committed entries. `flushed` counts those that are in the log.
 fn run(disk: Arc<dyn Disk>, entries: &[Entry], flushed: &mut usize) -> io::Result<()> {
     let mirror = Mirror::open(Arc::clone(&disk))?;
-    let (mut log, _) = LogFiles::open(disk, SMALL_LOG)?;
+    let (mut log, _) = LogFiles::open(disk, SMALL_LOG, None)?;
 
     for entry in entries {
         log.append(&[Record::Entry(entry.clone())])?;
@@ -146,6 +146,32 @@ fn a_wrong_bit_in_a_flushed_entry_is_damage_and_no_torn_tail() {
         windows.position(|bytes| bytes == TEXT).unwrap(),
     );
 
-    let (_, content) = LogFiles::open(disk, SMALL_LOG).unwrap();
-    assert!(content.is_damaged);
+    let (_, content) = LogFiles::open(disk, SMALL_LOG, None).unwrap();
+    assert!(content.has_lost_entries);
+}
+
+#[test]
+fn a_wrong_bit_in_any_frame_before_the_checkpoint_loses_nothing() {
+    let script = script(0);
+    let checkpointed = 20;
+
+    for damaged in 0..=checkpointed {
+        let disk = Arc::new(SimulatedDisk::default());
+        let mirror = Mirror::open(disk.clone()).unwrap();
+        let (mut log, _) = LogFiles::open(disk.clone(), SMALL_LOG, None).unwrap();
+        for (index, entry) in script.entries[..25].iter().enumerate() {
+            let location = log.append(&[Record::Entry(entry.clone())]).unwrap()[0];
+            mirror.apply(entry).unwrap();
+            if index == damaged {
+                location.damage(&disk);
+            }
+            if index == checkpointed {
+                mirror.checkpoint().unwrap();
+            }
+        }
+
+        let mirror = restart(disk);
+        assert!(mirror.is_complete(), "entry {damaged}");
+        assert!(contents(&mirror) == script.prefixes[25], "entry {damaged}");
+    }
 }

@@ -1,6 +1,8 @@
 //! The start of a connection. The dialer proves the secret first, so a stranger who connects learns
 //! nothing that depends on it.
 
+use super::resolver::Resolver;
+use super::secrets::{Key, Keyring, Secrets};
 use super::{Stream, tls};
 use crate::members::{MemberAddress, id_of};
 use packhorse_model::BrokerId;
@@ -86,7 +88,8 @@ impl Transcript {
 
 pub(crate) struct Credentials {
     own: BrokerId,
-    key: hmac::Key,
+    pub(crate) keyring: Keyring,
+    pub(crate) resolver: Resolver,
     acceptor: TlsAcceptor,
     connector: TlsConnector,
     /// Uses TLS on loopback too.
@@ -105,7 +108,7 @@ fn nonce() -> io::Result<[u8; NONCE_BYTES]> {
     Ok(nonce)
 }
 
-fn tune(socket: &TcpStream) -> io::Result<()> {
+pub(crate) fn tune(socket: &TcpStream) -> io::Result<()> {
     socket.set_nodelay(true)?;
     let keepalive = TcpKeepalive::new()
         .with_time(KEEPALIVE)
@@ -113,8 +116,8 @@ fn tune(socket: &TcpStream) -> io::Result<()> {
     SockRef::from(socket).set_tcp_keepalive(&keepalive)
 }
 
-async fn connect(target: &MemberAddress) -> io::Result<TcpStream> {
-    let mut addresses = Vec::from_iter(tokio::net::lookup_host(&target.address).await?);
+async fn connect(resolver: &Resolver, target: &MemberAddress) -> io::Result<TcpStream> {
+    let mut addresses = resolver.resolve(&target.address).await?;
     let last = addresses.pop();
 
     for address in addresses {
@@ -127,7 +130,7 @@ async fn connect(target: &MemberAddress) -> io::Result<TcpStream> {
 }
 
 /// Prepares a socket for rustls, which by itself reads 4 KiB per system call.
-fn buffered(socket: TcpStream, purpose: Purpose) -> BufReader<TcpStream> {
+fn buffered<S: Stream>(socket: S, purpose: Purpose) -> BufReader<S> {
     let capacity = match purpose {
         Purpose::Messages => 64 << 10,
         // There can be thousands of these. Reads bypass a buffer that is smaller than they are.
@@ -142,10 +145,16 @@ async fn send(stream: &mut Box<dyn Stream>, parts: &[&[u8]]) -> io::Result<()> {
 }
 
 impl Credentials {
-    pub(crate) fn new(name: &str, secret: &str, always_encrypts: bool) -> io::Result<Credentials> {
+    pub(crate) fn new(
+        name: &str,
+        secrets: Secrets,
+        resolver: Resolver,
+        always_encrypts: bool,
+    ) -> io::Result<Credentials> {
         Ok(Credentials {
             own: id_of(name),
-            key: hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes()),
+            keyring: Keyring::new(secrets),
+            resolver,
             acceptor: tls::acceptor().map_err(io::Error::other)?,
             connector: tls::connector().map_err(io::Error::other)?,
             always_encrypts,
@@ -157,8 +166,31 @@ impl Credentials {
         target: &MemberAddress,
         purpose: Purpose,
     ) -> Result<Box<dyn Stream>, Failure> {
-        let mut socket = connect(target).await?;
+        for key in self.keyring.offered(&target.name) {
+            match self.dial_with(target, purpose, &key.hmac()).await {
+                Err(Failure::WrongSecret) => {}
+                Err(failure) => return Err(failure),
+                Ok(stream) => {
+                    self.keyring.note_accepted(&target.name, key);
+                    return Ok(stream);
+                }
+            }
+        }
+        Err(Failure::WrongSecret)
+    }
+
+    async fn dial_with(
+        &self,
+        target: &MemberAddress,
+        purpose: Purpose,
+        key: &hmac::Key,
+    ) -> Result<Box<dyn Stream>, Failure> {
+        let mut socket = connect(&self.resolver, target).await?;
         tune(&socket)?;
+        if purpose == Purpose::Relay {
+            // A reset reaches a leader that is not reading, and leaves no port in TIME_WAIT.
+            SockRef::from(&socket).set_linger(Some(Duration::ZERO))?;
+        }
 
         let peer = socket.peer_addr()?;
         let preamble = Preamble {
@@ -192,30 +224,31 @@ impl Credentials {
 
         let nonce = nonce()?;
         let transcript = Transcript::new(preamble, &binding, &greeting, &nonce);
-        let proof = hmac::sign(&self.key, &transcript.of("dialer"));
+        let proof = hmac::sign(key, &transcript.of("dialer"));
         send(&mut stream, &[&nonce, proof.as_ref()]).await?;
 
         let mut answer = [0; PROOF_BYTES];
         stream.read_exact(&mut answer).await?;
-        hmac::verify(&self.key, &transcript.of("listener"), &answer)
-            .map_err(|_| Failure::WrongSecret)?;
+        hmac::verify(key, &transcript.of("listener"), &answer).map_err(|_| Failure::WrongSecret)?;
+
+        self.resolver.note_proven(&target.address, peer);
         Ok(stream)
     }
 
+    /// Also returns the key that the dialer has used.
     pub(crate) async fn accept(
         &self,
-        socket: TcpStream,
+        socket: impl Stream + 'static,
+        peer: SocketAddr,
         preamble: Preamble,
-    ) -> Result<Box<dyn Stream>, Failure> {
-        tune(&socket)?;
-
+    ) -> Result<(Box<dyn Stream>, Key), Failure> {
         let mut binding = [0; 32];
         let mut stream: Box<dyn Stream> = if preamble.uses_tls {
             let socket = buffered(socket, preamble.purpose);
             let stream = self.acceptor.accept(socket).await?;
             binding = tls::binding(stream.get_ref().1).map_err(io::Error::other)?;
             Box::new(stream)
-        } else if is_loopback(socket.peer_addr()?) && !self.always_encrypts {
+        } else if is_loopback(peer) && !self.always_encrypts {
             Box::new(socket)
         } else {
             return Err(Failure::Unencrypted);
@@ -228,14 +261,17 @@ impl Credentials {
         stream.read_exact(&mut answer).await?;
         let (nonce, proof) = answer.split_at(NONCE_BYTES);
         let transcript = Transcript::new(preamble, &binding, &greeting, nonce);
-        if hmac::verify(&self.key, &transcript.of("dialer"), proof).is_err() {
+        let mut keys = self.keyring.accepted().into_iter();
+        let is_used =
+            |key: &Key| hmac::verify(&key.hmac(), &transcript.of("dialer"), proof).is_ok();
+        let Some(key) = keys.find(is_used) else {
             send(&mut stream, &[&[0; PROOF_BYTES]]).await?;
             return Err(Failure::WrongSecret);
-        }
+        };
 
-        let proof = hmac::sign(&self.key, &transcript.of("listener"));
+        let proof = hmac::sign(&key.hmac(), &transcript.of("listener"));
         send(&mut stream, &[proof.as_ref()]).await?;
-        Ok(stream)
+        Ok((stream, key))
     }
 }
 
@@ -251,9 +287,14 @@ mod tests {
     }
 
     async fn accept(listener: &TcpListener, credentials: &Credentials) -> Result<(), Failure> {
-        let (mut socket, _) = listener.accept().await?;
+        let (mut socket, peer) = listener.accept().await?;
         let preamble = Preamble::read(&mut socket).await?;
-        credentials.accept(socket, preamble).await.map(drop)
+        credentials.accept(socket, peer, preamble).await.map(drop)
+    }
+
+    fn credentials(name: &str, secret: &str, uses_tls: bool) -> Credentials {
+        let secrets = Secrets::derive(secret, None);
+        Credentials::new(name, secrets, Resolver::default(), uses_tls).unwrap()
     }
 
     #[tokio::test]
@@ -265,8 +306,8 @@ mod tests {
                 ("c", "secret", "Err(OtherMember)"),
             ] {
                 let (listener, target) = listen().await;
-                let dialer = Credentials::new("a", "secret", uses_tls).unwrap();
-                let acceptor = Credentials::new(name, secret, uses_tls).unwrap();
+                let dialer = credentials("a", "secret", uses_tls);
+                let acceptor = credentials(name, secret, uses_tls);
 
                 let dial = async { dialer.dial(&target, Purpose::Messages).await.map(drop) };
                 let (dialed, accepted) = tokio::join!(dial, accept(&listener, &acceptor));
@@ -280,13 +321,13 @@ mod tests {
     async fn a_proxy_that_ends_tls_cannot_pass_the_proofs_on() {
         let (front, target) = listen().await;
         let (back, real) = listen().await;
-        let dialer = Credentials::new("a", "secret", true).unwrap();
-        let acceptor = Credentials::new("b", "secret", true).unwrap();
+        let dialer = credentials("a", "secret", true);
+        let acceptor = credentials("b", "secret", true);
 
         let proxy = async move {
             let (mut inbound, _) = front.accept().await.unwrap();
             let preamble = Preamble::read(&mut inbound).await.unwrap();
-            let mut outbound = connect(&real).await.unwrap();
+            let mut outbound = connect(&Resolver::default(), &real).await.unwrap();
             outbound.write_all(&preamble.to_bytes()).await.unwrap();
 
             let name = ServerName::try_from("b").unwrap();

@@ -1,6 +1,7 @@
 //! The messages between members (`docs/formats/replica-sets.md`).
 
-use crate::members::Members;
+use crate::members::{ClientAddress, Members};
+use crate::mirror::Term;
 use bytes::Bytes;
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest, VoteResponse};
 use packhorse_consensus::codec::Codec;
@@ -20,6 +21,10 @@ pub(crate) enum Request {
     /// The receiver copies the files from the sender, and then installs the manifest.
     Install(Install),
     Chunk(ChunkRequest),
+    /// Only for a member that has sent [`Details`], as is the next.
+    Describe,
+    /// The receiver reloads its configuration.
+    Reload,
 }
 enum_codec!(Request {
     1 => Greeting(greeting),
@@ -29,6 +34,8 @@ enum_codec!(Request {
     5 => Transfer(request),
     6 => Install(install),
     7 => Chunk(request),
+    8 => Describe,
+    9 => Reload,
 });
 
 pub(crate) enum Response {
@@ -45,6 +52,10 @@ pub(crate) enum Response {
     Chunk(ChunkResponse),
     /// This many unanswered appends have arrived, and wait for a flush.
     Received(u32),
+    Description(Description),
+    /// With the changed settings that need a restart.
+    Reloaded(Vec<String>),
+    NotReloaded(String),
 }
 enum_codec!(Response {
     1 => Greeting(greeting),
@@ -56,20 +67,51 @@ enum_codec!(Response {
     7 => Transferred,
     8 => Chunk(response),
     9 => Received(count),
+    10 => Description(description),
+    11 => Reloaded(settings),
+    12 => NotReloaded(why),
 });
 
 pub(crate) struct Greeting {
     pub(crate) status: Status,
     /// What the sender has stored about the receiver.
     pub(crate) receiver: Option<Sighting>,
-    /// For what later versions add. This one ignores it.
-    pub(crate) extension: Bytes,
 }
-struct_codec!(Greeting {
-    status,
-    receiver,
-    extension
-});
+
+impl Codec for Greeting {
+    fn encode(&self, out: &mut Vec<u8>) {
+        let status = &self.status;
+        status.name.encode(out);
+        status.run.encode(out);
+        status.members.encode(out);
+        status.stage.encode(out);
+        status.journal_format.encode(out);
+        status.time_scale.encode(out);
+        status.settings.encode(out);
+        self.receiver.encode(out);
+
+        let extension = status.details.as_ref().map(Details::to_bytes);
+        extension.unwrap_or_default().encode(out);
+    }
+
+    fn decode(input: &mut Bytes) -> Option<Greeting> {
+        let mut status = Status {
+            name: Codec::decode(input)?,
+            run: Codec::decode(input)?,
+            members: Codec::decode(input)?,
+            stage: Codec::decode(input)?,
+            journal_format: Codec::decode(input)?,
+            time_scale: Codec::decode(input)?,
+            settings: Codec::decode(input)?,
+            details: None,
+        };
+        let receiver = Codec::decode(input)?;
+
+        // A later version may append more.
+        status.details = Details::decode(&mut Bytes::decode(input)?);
+        Some(Greeting { status, receiver })
+    }
+}
 
 /// What a member tells the others about itself, several times a second.
 #[derive(Clone, Debug)]
@@ -84,16 +126,56 @@ pub(crate) struct Status {
     pub(crate) time_scale: u32,
     /// The settings that should be the same on all members, unless they have their default.
     pub(crate) settings: BTreeMap<String, String>,
+    /// `None` for a member of the previous release, during an upgrade.
+    pub(crate) details: Option<Details>,
 }
-struct_codec!(Status {
-    name,
-    run,
-    members,
-    stage,
-    journal_format,
-    time_scale,
-    settings
+
+/// The part of a status that travels in the greeting's extension.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Details {
+    pub(crate) version: String,
+    /// Since its operator has started it.
+    pub(crate) uptime_ms: u64,
+    pub(crate) client_addresses: Vec<ClientAddress>,
+    /// The run that answers at the receiver's address, if any does.
+    pub(crate) receiver_run: Option<u64>,
+    /// It is shutting down, and its clients should be closed.
+    pub(crate) is_stopping: bool,
+    /// See [`State::is_voting`](crate::local::State::is_voting).
+    pub(crate) is_voting: bool,
+    pub(crate) last_entry: Option<EntryId>,
+    /// The replicas that it knows to vote.
+    pub(crate) voters: Vec<ReplicaId>,
+    /// The end of its history.
+    pub(crate) terms: Vec<Term>,
+    /// The disk space of the journal's files.
+    pub(crate) used_bytes: u64,
+    /// Deliveries wait for a member that may have a damaged message intact.
+    pub(crate) awaits_repair: bool,
+    /// The directories of the copies that it has set aside.
+    pub(crate) diverged_copies: Vec<String>,
+}
+struct_codec!(Details {
+    version,
+    uptime_ms,
+    client_addresses,
+    receiver_run,
+    is_stopping,
+    is_voting,
+    last_entry,
+    voters,
+    terms,
+    used_bytes,
+    awaits_repair,
+    diverged_copies
 });
+
+/// The present state of a mirror.
+pub(crate) struct Description {
+    pub(crate) manifest: Bytes,
+    pub(crate) terms: Vec<Term>,
+}
+struct_codec!(Description { manifest, terms });
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Stage {
@@ -161,6 +243,20 @@ impl Standing {
         self.free_bytes
             .is_some_and(|free| free < self.watermark_bytes)
     }
+
+    /// Returns whether producers have stopped under this leader, or are about to.
+    pub(crate) fn is_running_out_of_space(&self) -> bool {
+        let margin = (self.watermark_bytes / 8).min(128 << 20);
+        self.free_bytes
+            .is_some_and(|free| free < self.watermark_bytes + margin)
+    }
+
+    /// Returns whether this member's space would last a while under `leader`.
+    pub(crate) fn has_ample_space_under(&self, leader: &Standing) -> bool {
+        let margin = (leader.watermark_bytes / 4).min(256 << 20);
+        self.free_bytes
+            .is_none_or(|free| free >= leader.watermark_bytes + margin)
+    }
 }
 
 impl Status {
@@ -177,6 +273,11 @@ impl Status {
             Stage::Joined(standing) => standing.serving_term,
             Stage::Waiting(_) => None,
         }
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        let details = self.details.as_ref();
+        details.is_some_and(|details| details.is_stopping)
     }
 
     /// Returns whether the member has users, or brings them to a new set.

@@ -2,10 +2,12 @@
 
 use super::Stream;
 use super::connection::{self, Reader, Writer, unexpected};
-use super::handshake::{Failure, Preamble, Purpose};
+use super::handshake::{Failure, Preamble, Purpose, tune};
 use super::message::{Append, Appended, Request, Response, Status};
+use crate::divergence::{self, LeaderLog};
 use crate::local::Local;
-use crate::{Raft, copy};
+use crate::mirror::Term;
+use crate::{Raft, copy, relay};
 use futures_util::{StreamExt, stream};
 use openraft::raft::AppendError;
 use packhorse_consensus::rollback::Sighting;
@@ -52,21 +54,27 @@ pub(crate) async fn run(local: Arc<Local>, listener: TcpListener) {
 }
 
 async fn begin(local: Arc<Local>, mut socket: TcpStream, peer: SocketAddr, mut eviction: Eviction) {
-    let read = Preamble::read(&mut socket);
+    let read = async {
+        tune(&socket)?;
+        Preamble::read(&mut socket).await
+    };
     let Some(preamble) = limit(&local, peer, &mut eviction, read).await else {
         return;
     };
     if preamble.purpose == Purpose::Relay {
-        return local
-            .relays
-            .accept(&local, socket, peer, preamble, eviction);
+        return relay::accept(&local, socket, peer, preamble, eviction);
     }
 
-    let accept = local.credentials.accept(socket, preamble);
-    if let Some(stream) = limit(&local, peer, &mut eviction, accept).await {
-        drop(eviction);
-        // The caller sees any error too, and reports it.
-        let _ = serve(&local, stream).await;
+    let accept = local.credentials.accept(socket, peer, preamble);
+    let Some((stream, key)) = limit(&local, peer, &mut eviction, accept).await else {
+        return;
+    };
+    drop(eviction);
+
+    // The caller sees any error too, and reports it.
+    tokio::select! {
+        _ = serve(&local, stream, peer) => {}
+        () = local.credentials.keyring.await_withdrawal(&key) => {}
     }
 }
 
@@ -94,7 +102,7 @@ pub(crate) async fn limit<T>(
     None
 }
 
-async fn serve(local: &Arc<Local>, stream: Box<dyn Stream>) -> io::Result<()> {
+async fn serve(local: &Arc<Local>, stream: Box<dyn Stream>, peer: SocketAddr) -> io::Result<()> {
     let (mut reader, mut writer) = connection::split(stream);
     let mut caller: Option<Status> = None;
 
@@ -102,10 +110,14 @@ async fn serve(local: &Arc<Local>, stream: Box<dyn Stream>) -> io::Result<()> {
         let request = reader.receive().await?;
         if let Request::Greeting(greeting) = request {
             local.check_for_rollback(&greeting).await?;
-            local.peers.on_greeted(&greeting.status);
+            local.peers.on_greeted(&greeting.status, peer.ip());
+
+            let is_old = greeting.status.details.is_none();
+            let keyring = &local.credentials.keyring;
+            keyring.note_caller(&greeting.status.name, is_old);
 
             // Until it has read the response, the caller cannot know whether it was rolled back.
-            if caller.is_some() {
+            if caller.is_some() && !local.peers.has_other_run(&greeting.status) {
                 local.note_sighting(&greeting.status);
             }
             let response = Response::Greeting(local.greeting(&greeting.status.name));
@@ -117,6 +129,8 @@ async fn serve(local: &Arc<Local>, stream: Box<dyn Stream>) -> io::Result<()> {
         let caller = caller.as_ref().ok_or_else(unexpected)?;
         let (raft, sighting) = admit(local, caller).ok_or_else(unexpected)?;
         if let Request::Append(first) = request {
+            let terms = caller.details.as_ref().map(|details| &details.terms[..]);
+            check_for_divergence(local, &first, terms.unwrap_or_default())?;
             return serve_appends(local, raft, sighting, first, reader, writer).await;
         }
 
@@ -170,18 +184,21 @@ async fn respond(
             Ok(Response::CurrentVote(vote))
         }
         Request::Chunk(request) => copy::serve_chunk(local, request).await.map(Response::Chunk),
+        Request::Describe => Ok(Response::Description(copy::describe(local))),
+        Request::Reload => crate::reload::serve(local).await,
         Request::Greeting(_) | Request::Append(_) => Err(unexpected()),
     }
 }
 
-fn is_divergent(local: &Local, Append { request, .. }: &Append) -> bool {
+fn check_for_divergence(local: &Local, append: &Append, terms: &[Term]) -> io::Result<()> {
+    let request = &append.request;
     let entries = request.entries.iter().map(|entry| entry.log_id);
-    let mut ids = request.prev_log_id.into_iter().chain(entries);
-    ids.any(|id| {
-        local
-            .check_for_divergence(request.vote.leader_id, id)
-            .is_err()
-    })
+    let log = LeaderLog {
+        leader: request.vote.leader_id,
+        entries: &Vec::from_iter(request.prev_log_id.into_iter().chain(entries)),
+        terms,
+    };
+    divergence::check(local, &log)
 }
 
 async fn serve_appends(
@@ -208,12 +225,12 @@ async fn serve_appends(
             });
 
             // The member ends, and Raft must not see the request.
-            if is_divergent(&local, &append) {
+            if check_for_divergence(&local, &append, &[]).is_err() {
                 std::future::pending::<()>().await;
             }
 
             let has_entries = !append.request.entries.is_empty();
-            while has_entries && storage.log.is_full(storage.mirror.applied()) {
+            while has_entries && storage.is_full() {
                 sleep(FULL_LOG_RETRY).await;
             }
             append.request

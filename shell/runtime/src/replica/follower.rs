@@ -7,6 +7,7 @@ use crate::config::ServeConfig;
 use crate::exit::ExitReason;
 use crate::listeners::cannot_listen;
 use crate::ready::{self, ReadyFile};
+use crate::signals;
 use bytes::Bytes;
 use packhorse_http::Phase;
 use packhorse_replica::{Member, Relaying, Tenure};
@@ -18,6 +19,9 @@ use std::time::{Duration, Instant};
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The pause before the journal is opened again in the same tenure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// A member that is cut off for this long refuses new clients. Some clients try another address only
+/// if they cannot connect.
+const REFUSAL_DELAY: Duration = Duration::from_secs(3);
 
 /// A tenure in which the journal could not be opened.
 #[derive(Clone, Copy)]
@@ -36,11 +40,19 @@ pub(super) fn follow(
     let _relaying = relay_clients(member, context)?;
     let mut readiness = Readiness::new(config, context);
     let mut users = None;
+    let mut connected_at = Instant::now();
 
     context.services.node.enter(Phase::Standby);
     loop {
         if let Some(end) = member.end() {
             return Err(end.into());
+        }
+        if signals::is_shutdown_requested() {
+            context.services.node.enter(Phase::Stopping);
+            drop(readiness);
+            refuse_clients(context, true)?;
+            member.dismiss_clients();
+            return Err(ExitReason::Stopped);
         }
         // It would never stand for an election again in this process.
         if member.has_resigned() {
@@ -49,8 +61,14 @@ pub(super) fn follow(
         if let Some(tenure) = member.tenure()
             && may_open(&tenure, failed)
         {
+            refuse_clients(context, false)?;
             return Ok(tenure);
         }
+
+        if !member.is_cut_off() {
+            connected_at = Instant::now();
+        }
+        refuse_clients(context, connected_at.elapsed() >= REFUSAL_DELAY)?;
 
         reload_users(member, context, &mut users);
         readiness.follow(member.other_leader())?;
@@ -66,6 +84,15 @@ fn may_open(tenure: &Tenure, failed: Option<FailedAttempt>) -> bool {
     let has_just_failed = failed
         .is_some_and(|failed| failed.term == tenure.term() && failed.at.elapsed() < RETRY_INTERVAL);
     !tenure.has_ended() && !has_just_failed
+}
+
+fn refuse_clients(context: &OpenContext<'_>, is_refusing: bool) -> Result<(), ExitReason> {
+    for &(scheme, socket) in &context.sockets {
+        socket
+            .refuse(is_refusing)
+            .map_err(|error| cannot_listen(socket.address(), scheme, &error))?;
+    }
+    Ok(())
 }
 
 fn relay_clients(member: &Member, context: &OpenContext<'_>) -> Result<Relaying, ExitReason> {

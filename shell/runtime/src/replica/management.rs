@@ -5,8 +5,7 @@ use packhorse_api::replicas::{ReplicaMember, ReplicaRole, ReplicaSetStatus};
 use packhorse_api::status::AlarmLine;
 use packhorse_broker::Alarm;
 use packhorse_http::{Connecting, RelayedClient, ReplicaCommand, ReplicaSet, Stream};
-use packhorse_replica::{MemberReport, Origin, Report, Role};
-use std::net::SocketAddr;
+use packhorse_replica::{MemberReport, Origin, Reloaded, Report, Role};
 
 impl ReplicaSet for Membership {
     fn status(&self) -> ReplicaSetStatus {
@@ -36,7 +35,7 @@ impl ReplicaSet for Membership {
     }
 
     fn is_ready(&self) -> bool {
-        self.member.serves() || self.has_other_leader()
+        self.member.is_ready()
     }
 
     fn serves(&self) -> bool {
@@ -47,17 +46,12 @@ impl ReplicaSet for Membership {
         self.member.other_leader().is_some()
     }
 
-    fn has_users(&self) -> bool {
-        self.member.has_users()
+    fn may_have_users(&self) -> bool {
+        self.member.may_have_users()
     }
 
-    fn take_origin(&self, source: SocketAddr) -> Option<RelayedClient> {
-        let origin = self.member.take_origin(source)?;
-        Some(RelayedClient {
-            peer: origin.peer,
-            local: origin.local,
-            is_encrypted: origin.is_encrypted,
-        })
+    fn reload_others(&self) -> Vec<(String, Reloaded)> {
+        self.member.reload_others()
     }
 
     fn connect_to_leader(&self, client: RelayedClient) -> Connecting<'_> {
@@ -82,6 +76,8 @@ impl ReplicaSet for Membership {
                 check_successor(&self.member.report(), to.as_deref())?;
                 self.depart(Departure::HandOver { successor: to })
             }
+            ReplicaCommand::SkipDamage if self.member.skip_damage() => Ok(()),
+            ReplicaCommand::SkipDamage => Err("no queue waits for a damaged message".into()),
             ReplicaCommand::Dissolve => {
                 if let Some(why) = self.member.suspicion() {
                     return Err(format!(

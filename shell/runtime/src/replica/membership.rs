@@ -1,17 +1,19 @@
 //! This process as a member of a replica set: what its broker and its management API need of it.
 
+use super::clients::{Announcer, Recipient};
+use super::settings;
 use crate::backend::Services;
 use crate::exit::ExitReason;
+use crate::load::Effective;
 use crate::panics;
 use crate::postgres::{pause, spawn};
+use crate::reload::{Commit, Reloadable, Reloader};
 use crate::shards::Event;
 use crate::signals;
 use packhorse_broker::Mail;
 use packhorse_model::QueueId;
-use packhorse_net::{Ends, Post};
+use packhorse_net::Post;
 use packhorse_replica::{Key, Member, Tenure};
-use std::net::SocketAddr;
-use std::os::fd::BorrowedFd;
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -55,6 +57,7 @@ impl Membership {
         self: &Arc<Membership>,
         tenure: &Arc<Tenure>,
         services: &Services,
+        settings: &Effective,
     ) -> Result<(), ExitReason> {
         self.tenure.get_or_init(|| Arc::clone(tenure));
         self.lifecycle.get_or_init(|| services.events.clone());
@@ -62,33 +65,31 @@ impl Membership {
         let crashed = Arc::clone(tenure);
         panics::on_delivery_crash(move |queue| record_crash(&crashed, queue));
 
+        let mut announcer = Announcer::new(Arc::clone(&services.network), settings);
+        announcer.update(self.member.servers());
+
         let membership = Arc::clone(self);
         let tenure = Arc::clone(tenure);
         let services = services.clone();
-        spawn("tenure", move || membership.watch(&tenure, &services))
+        spawn("tenure", move || {
+            membership.watch(&tenure, &services, announcer)
+        })
     }
 
-    /// Lets the other members pass their clients to these listeners.
-    pub(crate) fn begin_serving(&self, listeners: Vec<(&'static str, SocketAddr)>) {
+    /// Lets the other members pass their clients on.
+    pub(crate) fn begin_serving(&self, recipient: Recipient) {
         let tenure = self.tenure.get().expect("the journal is open");
-        self.member.begin_serving(tenure, listeners);
+        self.member
+            .begin_serving(tenure, move |client| recipient.take(client));
+    }
+
+    pub(crate) fn set_reloader(&self, reloader: &Reloader) {
+        self.member.set_reloader(reloader.for_members());
     }
 
     #[inline]
     pub(crate) fn may_serve(&self) -> bool {
         self.tenure.get().is_some_and(|tenure| tenure.may_serve())
-    }
-
-    pub(crate) fn relayed_ends(&self, source: SocketAddr) -> Option<Ends> {
-        let origin = self.member.take_origin(source)?;
-        Some(Ends {
-            peer: origin.peer,
-            local: origin.local,
-        })
-    }
-
-    pub(crate) fn is_relay_interrupted(&self, socket: BorrowedFd<'_>) -> bool {
-        self.member.is_relay_interrupted(socket)
     }
 
     /// Returns why the broker ends after its journal has failed.
@@ -113,7 +114,7 @@ impl Membership {
 
     /// Makes the broker end when its tenure does. Meanwhile it lets idle shards notice that a
     /// majority has been silent for too long.
-    fn watch(&self, tenure: &Tenure, services: &Services) {
+    fn watch(&self, tenure: &Tenure, services: &Services, mut announcer: Announcer) {
         let mut was_suspended = false;
         while !tenure.has_ended() && self.member.end().is_none() {
             let is_suspended = tenure.is_suspended();
@@ -132,12 +133,45 @@ impl Membership {
                 self.member.resign(None);
             }
 
+            if !is_leaving && let Some(successor) = self.member.roomier_member() {
+                tracing::warn!(
+                    "this member is low on disk space: handing the replica set over to member {successor}"
+                );
+                let successor = Some(successor);
+                // An operator's request may have come first.
+                let _ = self.depart(Departure::HandOver { successor });
+            }
+            announcer.update(self.member.servers());
+
             was_suspended = is_suspended;
             self.member.await_change(WATCH_INTERVAL);
         }
 
         // The receiver is gone only when the process is exiting.
         let _ = services.events.send(Event::Exit(deposed()));
+    }
+}
+
+impl Reloadable for Arc<Membership> {
+    fn prepare(&self, effective: &Effective) -> Result<Commit, String> {
+        let secrets = settings::secrets(effective).map_err(|mistake| mistake.0)?;
+        if !self.member.may_switch_to(&secrets) {
+            return Err(
+                "replication.secret has changed, and the other members may lack it; keep the old one as replication.previous_secret or replication.previous_secret_file until all have the new one"
+                    .into(),
+            );
+        }
+
+        let shared = settings::shared_settings(effective);
+        let membership = Arc::clone(self);
+        Ok(Box::new(move || {
+            membership.member.reconfigure(secrets, shared)
+        }))
+    }
+
+    fn applies(&self, setting: &str) -> bool {
+        setting.starts_with("replication.secret")
+            || setting.starts_with("replication.previous_secret")
     }
 }
 

@@ -3,7 +3,10 @@
 use crate::config::{ServeConfig, invalid};
 use crate::endpoint::Endpoint;
 use crate::load::{Effective, Mistake, Origin};
-use packhorse_replica::{MemberAddress, Members, Options};
+use crate::value::Kind;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use packhorse_replica::{Member, MemberAddress, Members, Options, Secrets};
 use rustix::process::{Resource, getrlimit};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -12,16 +15,36 @@ use std::time::Duration;
 const MEMBERS: &str = "replication.members";
 const LISTEN: &str = "replication.listen";
 const MIN_SECRET_BYTES: usize = 16;
-/// The beginnings of the settings that must be equal, so that a take-over changes nothing for clients.
-const SHARED_PREFIXES: [&str; 7] = [
-    "auth.",
-    "ldap.",
-    "limits.",
-    "oidc.",
-    "queues.",
-    "replication.time_scale",
-    "transactions.",
+/// The secret of the manual's example.
+const EXAMPLE_SECRET: &str = "replace-this-with-a-long-random-string";
+/// Descriptors for listeners, event loops and the management API's own connections.
+const OTHER_DESCRIPTORS: u64 = 96;
+/// The beginnings of the settings that describe a machine. All others must be equal on all members, so
+/// that a take-over changes nothing for clients.
+const LOCAL_PREFIXES: [&str; 19] = [
+    // Only the first leader needs the first administrator.
+    "auth.admin_",
+    "broker.busy_poll_us",
+    "broker.name",
+    "broker.shards",
+    "broker.watch_files_ms",
+    "cluster.advertise",
+    "data.dir",
+    "data.io",
+    "data.min_free_bytes",
+    "data.scrub_",
+    "log.",
+    "oidc.redirect_url",
+    "ready.",
+    "replication.copy_bytes_per_second",
+    "replication.listen",
+    "replication.log_bytes",
+    "replication.members",
+    "replication.previous_secret",
+    "replication.secret",
 ];
+/// Paths, of which only the presence is compared.
+const PATHS: [&str; 3] = ["tls.cert", "tls.key", "tls.client_ca"];
 
 /// Returns whether the broker is a member of a replica set.
 pub(crate) fn is_configured(settings: &Effective) -> bool {
@@ -50,6 +73,7 @@ pub(crate) fn check_settings(settings: &Effective) -> Result<(), Mistake> {
     }
 
     secret(settings)?;
+    previous_secret(settings)?;
     listen_address(settings).map(drop)
 }
 
@@ -78,13 +102,39 @@ fn secret(settings: &Effective) -> Result<String, Mistake> {
                     replication.secret_file or PACKHORSE_REPLICATION__SECRET";
         return Err(invalid(settings, MEMBERS, rule));
     }
+    check_strength(settings, &secret)?;
+    Ok(secret)
+}
+
+/// It is not checked for strength, so that a weak secret can be replaced.
+fn previous_secret(settings: &Effective) -> Result<Option<String>, Mistake> {
+    let secret = settings.secret("replication.previous_secret")?;
+    Ok(Some(secret).filter(|secret| !secret.is_empty()))
+}
+
+fn check_strength(settings: &Effective, secret: &str) -> Result<(), Mistake> {
+    let advice = "generate one with `openssl rand -base64 32`";
     if secret.len() < MIN_SECRET_BYTES {
         return Err(Mistake(format!(
-            "replication.secret must have at least {MIN_SECRET_BYTES} bytes, got {}; generate one with `openssl rand -base64 32`",
+            "replication.secret must have at least {MIN_SECRET_BYTES} bytes, got {}; {advice}",
             secret.len()
         )));
     }
-    Ok(secret)
+
+    let is_local = |member: &MemberAddress| interface_for(member.host_and_port().0).is_loopback();
+    let is_on_loopback = members(settings)?.all().iter().all(is_local)
+        && listen_address(settings)?.ip().is_loopback();
+    if secret.trim() == EXAMPLE_SECRET && !is_on_loopback {
+        return Err(Mistake(format!(
+            "replication.secret must not be the manual's example if a member is beyond loopback; {advice}"
+        )));
+    }
+    Ok(())
+}
+
+pub(super) fn secrets(settings: &Effective) -> Result<Secrets, Mistake> {
+    let previous = previous_secret(settings)?;
+    Ok(Secrets::derive(&secret(settings)?, previous.as_deref()))
 }
 
 /// Returns where the other members reach this one. Its own name need not resolve yet.
@@ -118,11 +168,15 @@ fn interface_for(host: &str) -> IpAddr {
     }
 }
 
-/// Returns the most clients that a member relays. Each takes two descriptors beside its own.
-pub(super) fn max_relays(config: &ServeConfig) -> usize {
+/// Returns the descriptors that relayed clients may take. Each takes two at its follower.
+fn relay_descriptors(config: &ServeConfig) -> usize {
     let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    let wanted = config.max_connections + config.http_max_connections;
-    wanted.min(usize::try_from(limit / 4).unwrap_or(usize::MAX))
+    let reserved =
+        packhorse_disk::descriptor_budget(limit) + Member::DESCRIPTORS + OTHER_DESCRIPTORS;
+    let available = limit.saturating_sub(reserved).max(limit / 4);
+
+    let wanted = 2 * (config.max_connections + config.http_max_connections);
+    wanted.min(usize::try_from(available).unwrap_or(usize::MAX))
 }
 
 pub(super) fn options(config: &ServeConfig) -> Result<Options, Mistake> {
@@ -131,7 +185,7 @@ pub(super) fn options(config: &ServeConfig) -> Result<Options, Mistake> {
         data: config.data.clone(),
         name: config.broker.broker_name.clone(),
         members: members(settings)?,
-        secret: secret(settings)?,
+        secrets: secrets(settings)?,
         always_encrypts: settings.flag("replication.always_tls"),
         time_scale: settings.number("replication.time_scale") as u32,
         log_bytes: settings.number("replication.log_bytes"),
@@ -141,38 +195,61 @@ pub(super) fn options(config: &ServeConfig) -> Result<Options, Mistake> {
         copy_bytes_per_second: settings.number("replication.copy_bytes_per_second"),
         verify_bytes_per_second: settings.number("data.scrub_bytes_per_second"),
         verify_interval: Duration::from_millis(settings.number("data.scrub_interval_ms")),
-        max_relays: max_relays(config),
+        relay_descriptors: relay_descriptors(config),
+        tune_client: packhorse_net::tune_socket,
+        started: crate::in_force::started(),
         settings: shared_settings(settings),
     })
 }
 
-/// Returns the settings that the members compare. Bridges are represented by their names.
-fn shared_settings(settings: &Effective) -> BTreeMap<String, String> {
+/// Returns the settings that the members compare, unless they have their default.
+pub(super) fn shared_settings(settings: &Effective) -> BTreeMap<String, String> {
     let mut shared = BTreeMap::new();
     for (setting, value, origin) in settings.iter() {
         let name = setting.name;
-        let is_shared = SHARED_PREFIXES
-            .iter()
-            .any(|prefix| name.starts_with(prefix));
-        // Only the first leader needs the first administrator.
-        let is_exempt = name.starts_with("auth.admin_");
+        let is_local = LOCAL_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
         let is_default = *origin == Origin::Default || *value == (setting.default)();
+        let secret_name = name.strip_suffix("_file").unwrap_or(name);
+        if is_local || is_default {
+            continue;
+        }
 
-        if is_shared && !is_exempt && !is_default {
-            shared.insert(name.to_string(), value.to_string());
+        if crate::settings::find(secret_name).is_some_and(|secret| secret.kind == Kind::Secret) {
+            let secret = settings.secret(secret_name).unwrap_or_default();
+            shared.insert(secret_name.into(), digest(&secret));
+        } else if name.contains(".listen") || name.ends_with("_file") || PATHS.contains(&name) {
+            // Every broker has these two listeners.
+            if !matches!(name, "amqp.listen" | "http.listen") {
+                shared.insert(name.into(), "set".into());
+            }
+        } else {
+            shared.insert(name.into(), value.to_string());
         }
     }
 
-    let mut bridges = Vec::from_iter(
-        settings
-            .bridges()
-            .map(|(bridge, _)| bridge.name.to_string()),
-    );
-    bridges.sort();
-    if !bridges.is_empty() {
-        shared.insert("[[bridge]]".into(), bridges.join(","));
+    let rules = settings.addresses().iter().map(|(rule, _)| rule);
+    let bridges = settings.bridges().map(|(bridge, _)| bridge);
+    for (name, tables) in [
+        ("[[address]]", describe_tables(rules)),
+        ("[[bridge]]", describe_tables(bridges)),
+        ("[[group]]", describe_tables(settings.groups.iter())),
+    ] {
+        if !tables.is_empty() {
+            shared.insert(name.into(), digest(&tables));
+        }
     }
     shared
+}
+
+/// The text is the same for the same tables in any order, but may differ between releases.
+fn describe_tables<T: std::fmt::Debug>(tables: impl Iterator<Item = T>) -> String {
+    let mut texts = Vec::from_iter(tables.map(|table| format!("{table:?}")));
+    texts.sort();
+    texts.concat()
+}
+
+fn digest(text: &str) -> String {
+    STANDARD.encode(packhorse_sasl::scram::hmac(b"setting", text.as_bytes()))
 }
 
 #[cfg(test)]
@@ -225,6 +302,10 @@ mod tests {
             ),
             ("data.io=io_uring", "not available in a replica set"),
             ("replication.secret=hunter2", "at least 16 bytes, got 7"),
+            (
+                "replication.secret=replace-this-with-a-long-random-string",
+                "must not be the manual's example",
+            ),
             ("replication.members=a=h:1,b=h:2", "replication.members"),
         ] {
             let error = member_with(assignment).unwrap_err().0;
@@ -244,6 +325,8 @@ mod tests {
             compared("queues.delivery_limit=77"),
             ["queues.delivery_limit"]
         );
+        assert_eq!(compared("stomp.listen=127.0.0.1:9"), ["stomp.listen"]);
+        assert!(compared("amqp.listen=127.0.0.1:9").is_empty());
         assert!(compared("log.level=debug").is_empty());
         assert!(compared("auth.admin_password=hunter2").is_empty());
     }
