@@ -239,3 +239,28 @@ fn a_wiped_member_admits_no_guest_while_it_lacks_the_users() {
         String::from_utf8_lossy(&output.stderr).contains("has yet to get the users")
     });
 }
+
+#[test]
+fn a_wiped_member_that_reaches_no_other_requires_a_login() {
+    let mut set = ReplicaSet::new();
+    set.flags.push(ADMIN_PASSWORD_FLAG);
+    set.user = Some("admin");
+    set.start_all();
+    set.wipe("c");
+    set.kill_all();
+
+    // The administrator's password is needed only for the first start of a set.
+    set.flags.clear();
+    set.start("c");
+    await_some("the start", || set.get("c", "/healthz"));
+
+    set.user = None;
+    for path in ["/api/v1/replicas", "/metrics"] {
+        assert_eq!(set.status_of("c", path), Some(401), "{path}");
+    }
+
+    set.user = Some("admin");
+    let (status, problem) = set.request("c", "/api/v1/replicas").unwrap();
+    assert_eq!(status, 503, "{problem}");
+    has(&problem, "users-unavailable");
+}

@@ -1,11 +1,13 @@
 //! A single broker becomes a set, and a set becomes a single broker: dissolved, recovered or restored.
 
-use super::fixture::{ADMIN_PASSWORD_FLAG, ReplicaSet, stop};
+use super::fixture::{ADMIN_PASSWORD_FLAG, ReplicaSet, await_that, stop};
 use crate::cluster_view::has;
 use crate::common::{packhorse, refused, serve};
 use crate::users::online;
 use packhorse_test_support::{BrokerProcess, HANG_TIMEOUT, Log, SlowFlush, until};
 use std::fs;
+use std::os::unix::fs::{MetadataExt, chown};
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
@@ -151,6 +153,79 @@ fn a_recovered_survivor_founds_a_new_set() {
     set.send(newcomer, "after");
     set.assert_orders(newcomer, &["before", "after"]);
     set.assert_blobs(newcomer, &[blob]);
+}
+
+#[test]
+fn a_survivor_with_a_damaged_log_entry_that_it_has_applied_is_recovered() {
+    const BODIES: [&str; 3] = ["first", "<saddle>", "last"];
+
+    let mut set = ReplicaSet::new();
+    let leader = set.start_all();
+    let survivor = set.others(leader)[0];
+    for body in BODIES {
+        set.send(leader, body);
+    }
+    set.await_identical_copies();
+    await_that("a checkpoint of all changes", || {
+        let applied = set.member(leader, leader)["applied"].as_u64();
+        applied.is_some() && set.checkpointed_index(survivor) == applied
+    });
+
+    set.kill_all();
+    set.damage(survivor, "log.", b"<saddle>");
+    set.done(
+        survivor,
+        &format!("replica recover --data {survivor}/data --force"),
+    );
+
+    let single = set.start_single(survivor, &[]);
+    let received = single.done(&["receive", "orders"]);
+    assert_eq!(Vec::from_iter(received.lines()), BODIES);
+}
+
+/// Returns `path` and all that is below it.
+fn list_tree(path: &Path) -> Vec<PathBuf> {
+    let mut paths = vec![path.to_owned()];
+    if path.is_dir() {
+        for entry in fs::read_dir(path).unwrap() {
+            paths.extend(list_tree(&entry.unwrap().path()));
+        }
+    }
+    paths
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_recovery_by_root_keeps_the_owner_of_the_directory() {
+    const USER: u32 = 4711;
+    const GROUP: u32 = 4712;
+
+    let mut set = ReplicaSet::new();
+    set.flags.push(ADMIN_PASSWORD_FLAG);
+    set.user = Some("admin");
+    set.start_all();
+    set.send_blob("a", 2 << 20, 1);
+    set.await_identical_copies();
+    set.kill_all();
+
+    // A copy of the directory may lack the lock file, which the dry run then creates.
+    let data = set.data("a");
+    fs::remove_file(data.join("LOCK")).unwrap();
+    for path in list_tree(&data) {
+        chown(path, Some(USER), Some(GROUP)).unwrap();
+    }
+
+    for (flag, code) in [("", 1), (" --force", 0)] {
+        let line = format!("replica recover --data a/data{flag}");
+        let output = set.run("a", &line);
+        assert_eq!(output.status.code(), Some(code), "{output:?}");
+
+        for path in list_tree(&data) {
+            let metadata = path.metadata().unwrap();
+            let owner = (metadata.uid(), metadata.gid());
+            assert_eq!(owner, (USER, GROUP), "{} after {line}", path.display());
+        }
+    }
 }
 
 #[test]

@@ -1,8 +1,10 @@
 //! One member's disk is stuck or full.
 
-use super::fixture::{FOUNDERS, Name, ReplicaSet, await_some};
+use super::fixture::{FOUNDERS, Name, ReplicaSet, await_some, await_that};
+use super::uploads::Upload;
 use crate::cluster_view::has;
-use packhorse_test_support::{SlowFlush, Volume, until};
+use packhorse_test_support::{SlowFlush, Volume, pause, until};
+use rustix::fs::{FallocateFlags, fallocate};
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::os::unix::fs::symlink;
@@ -32,14 +34,24 @@ impl SmallDisk {
         symlink(data, set.data(member)).unwrap();
         SmallDisk { volume, _dir: dir }
     }
+
+    /// Takes all free space. Unlike [`Volume::leave_free`], this is quick and tolerates other writers.
+    fn fill_at_once(&self) {
+        let filler = fs::File::create(self.volume.path().join("filler")).unwrap();
+        let mut length = 0;
+        let mut step = 1 << 20;
+        while step >= 4096 {
+            match fallocate(&filler, FallocateFlags::empty(), length, step) {
+                Ok(()) => length += step,
+                Err(_) => step /= 2,
+            }
+        }
+    }
 }
 
 /// Returns by how many changes the leader sees a member behind, if it knows.
 fn lag_entries(set: &ReplicaSet, leader: Name, name: Name) -> Option<u64> {
-    let report = set.report(leader);
-    let mut members = report["members"].as_array()?.iter();
-    let member = members.find(|member| member["name"] == name)?;
-    member["lag_entries"].as_u64()
+    set.member(leader, name)["lag_entries"].as_u64()
 }
 
 fn is_disk_full(set: &ReplicaSet, leader: Name) -> bool {
@@ -224,17 +236,22 @@ fn a_set_whose_disks_are_nearly_full_serves_after_all_members_are_killed() {
 
 #[test]
 #[ignore = "needs root"]
-fn a_leader_with_a_full_disk_blocks_producers_and_serves_consumers() {
+fn a_full_leader_without_a_better_successor_blocks_producers_and_serves_consumers() {
     let mut set = ReplicaSet::new();
     set.flags.push(SMALL_WATERMARK_FLAG);
-    let disk = SmallDisk::mount(&set, "a");
+    let [disk, follower_disks @ ..] = FOUNDERS.map(|name| SmallDisk::mount(&set, name));
     set.start_all();
     set.hand_over_to("a");
     set.send("a", "one");
     set.send("a", "two");
 
+    for follower_disk in &follower_disks {
+        follower_disk.volume.leave_free(4 << 20);
+    }
+    until("the followers' lack of space", || is_disk_full(&set, "a"));
+    let term = set.report("a")["term"].clone();
     disk.volume.leave_free(0);
-    until("the alarm", || is_disk_full(&set, "a"));
+    set.await_alarm("a", "replica-disk-low", "member a has 0 MiB");
 
     let mut producer = set.begin("b", "send orders blocked");
     let mut errors = BufReader::new(producer.0.stderr.take().unwrap());
@@ -243,10 +260,17 @@ fn a_leader_with_a_full_disk_blocks_producers_and_serves_consumers() {
     has(&reason, "disk");
 
     set.assert_orders("b", &["one", "two"]);
+
+    // A leader that is low on space would hand over within this time.
+    pause(Duration::from_secs(10));
     assert_eq!(set.await_leader(), "a");
+    assert_eq!(set.report("a")["term"], term);
     assert_eq!(producer.0.try_wait().unwrap(), None);
 
     disk.volume.remove_filler();
+    for follower_disk in &follower_disks {
+        follower_disk.volume.remove_filler();
+    }
     let status = await_some("the confirm", || producer.0.try_wait().unwrap());
     assert!(status.success());
 
@@ -254,4 +278,99 @@ fn a_leader_with_a_full_disk_blocks_producers_and_serves_consumers() {
     set.kill("a");
     let successor = set.await_leader();
     set.assert_orders(successor, &["blocked"]);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_leader_with_a_full_disk_hands_over_once_to_a_member_with_space() {
+    let mut set = ReplicaSet::new();
+    set.flags.push(SMALL_WATERMARK_FLAG);
+    let disk = SmallDisk::mount(&set, "a");
+    set.start_all();
+    set.hand_over_to("a");
+    set.send("a", "before");
+
+    disk.volume.leave_free(1 << 20);
+    let successor = await_some("a successor", || {
+        let serves = |&name: &Name| set.report(name)["leader"] == name && set.is_ready(name);
+        set.others("a").into_iter().find(serves)
+    });
+    let term = set.report(successor)["term"].clone();
+    set.send(successor, "after");
+
+    pause(Duration::from_secs(2));
+    set.assert_orders(successor, &["before", "after"]);
+    assert_eq!(set.report(successor)["term"], term);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn consumers_drain_a_set_whose_followers_were_filled_during_a_large_message() {
+    let mut set = ReplicaSet::new();
+    set.flags.push(SMALL_WATERMARK_FLAG);
+    let disks = ["b", "c"].map(|name| SmallDisk::mount(&set, name));
+    set.start_all();
+    set.hand_over_to("a");
+    let blobs = Vec::from_iter((0..3).map(|seed| set.send_blob("a", 4 << 20, seed)));
+
+    // The leader commits more of the message before it learns that the space is gone.
+    let mut upload = Upload::begin(&set, "a", 16 << 20);
+    upload.send(2 << 20);
+    await_that("the start of the upload", || {
+        Upload::is_stored_by(&set, "c")
+    });
+    for disk in &disks {
+        disk.fill_at_once();
+    }
+    upload.send(8 << 20);
+    await_that("the stop of producers", || is_disk_full(&set, "a"));
+    drop(upload);
+
+    set.assert_blobs("a", &blobs);
+    await_that("the start of producers", || !is_disk_full(&set, "a"));
+    set.send("a", "after");
+    set.await_identical_copies();
+    set.assert_orders("a", &["after"]);
+}
+
+/// Returns a set whose leader "a" has a backlog in `blobs` that does not fit on the disk of "c".
+fn overfill_smallest_disk() -> (ReplicaSet, SmallDisk) {
+    let mut set = ReplicaSet::new();
+    // The leader's log keeps the whole backlog, so nothing else makes "c" skip it.
+    set.flags.push("--set=replication.log_bytes=128MiB");
+    set.flags.push(SMALL_WATERMARK_FLAG);
+    let disk = SmallDisk::mount_with(&set, "c", 32 << 20);
+    set.start_all();
+    set.hand_over_to("a");
+    set.send("a", "kept");
+
+    for seed in 0..8 {
+        set.send_blob("a", 4 << 20, seed);
+    }
+    await_that("a full disk", || disk.volume.free_bytes() < 1 << 20);
+    (set, disk)
+}
+
+#[test]
+#[ignore = "needs root"]
+fn the_member_with_the_smallest_disk_catches_up_after_a_purge() {
+    let (set, _disk) = overfill_smallest_disk();
+
+    set.done("a", "queue purge blobs --permanent");
+
+    set.await_identical_copies();
+    set.hand_over_to("c");
+    assert!(!set.has_alarm("c", "replica-cannot-catch-up"));
+    set.assert_orders("c", &["kept"]);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_member_whose_disk_cannot_hold_the_journal_says_so() {
+    let (set, _disk) = overfill_smallest_disk();
+
+    set.await_alarm("c", "replica-cannot-catch-up", "");
+
+    assert!(!set.is_ready("c"));
+    assert_eq!(set.report("a")["tolerated_failures"], 0);
 }

@@ -4,12 +4,14 @@ use crate::common::{Broker, packhorse, serve};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use packhorse_test_support::{
-    BrokerProcess, Link, Log, Random, Relay, ReservedPort, Signal, Wait, log_tail, read_log,
+    BrokerProcess, Link, Log, Random, Relay, ReservedPort, Signal, Wait, clean_command, log_tail,
+    read_log,
 };
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
@@ -23,6 +25,7 @@ pub(super) const FOUNDERS: [Name; 3] = ["a", "b", "c"];
 pub(super) const SPARE: Name = "d";
 /// As [`SPARE`], for a set of five.
 pub(super) const SECOND_SPARE: Name = "e";
+pub(super) const SECRET: &str = "a secret of the replica set";
 pub(super) const SECRET_VARIABLE: &str = "PACKHORSE_REPLICATION__SECRET";
 /// The password of every user. Commands find it in the file `password`.
 const PASSWORD: &str = "hunter2";
@@ -123,6 +126,13 @@ impl ReplicaSet {
         }
     }
 
+    /// Returns the proxy through which the others reach a founder.
+    pub(super) fn proxy(&self, name: Name) -> &Relay {
+        let address = self.listed[name];
+        let mut proxies = self.proxies.iter();
+        proxies.find(|proxy| proxy.address() == address).unwrap()
+    }
+
     /// Returns the working directory of commands. It has a directory for each member.
     pub(super) fn dir(&self) -> &Path {
         self.dir.path()
@@ -143,29 +153,37 @@ impl ReplicaSet {
 
     /// Returns the command that runs a member.
     pub(super) fn serve(&self, name: Name) -> Command {
-        let ports = &self.ports[name];
+        self.serve_at(name, name, &self.list())
+    }
+
+    /// Returns the value of `--replicas`.
+    pub(super) fn list(&self) -> String {
+        let members = self.listed.iter();
+        let members = members.map(|(name, address)| format!("{name}={address}"));
+        Vec::from_iter(members).join(",")
+    }
+
+    /// Returns the command that runs the member `name` with the directory and the client ports of
+    /// `place`.
+    pub(super) fn serve_at(&self, place: Name, name: Name, list: &str) -> Command {
+        let ports = &self.ports[place];
         let address = |port: &ReservedPort| SocketAddr::new(self.interface, port.address().port());
         let amqp = address(&ports.amqp).to_string();
         let http = address(&ports.http).to_string();
         let stomp = address(&ports.stomp).to_string();
         let listeners = ["--listen", &amqp, "--http", &http, "--stomp", &stomp];
 
-        let mut list = Vec::new();
-        for (member, address) in &self.listed {
-            list.push(format!("{member}={address}"));
-        }
-
-        let mut command = serve(&self.home(name), &listeners);
+        let mut command = serve(&self.home(place), &listeners);
         command
-            .env(SECRET_VARIABLE, "a secret of the replica set")
-            .args(["--node", name, "--replicas", &list.join(",")])
+            .env(SECRET_VARIABLE, SECRET)
+            .args(["--node", name, "--replicas", list])
             .args(BROKER_FLAGS)
             .arg("--set=replication.log_bytes=4MiB")
             // On a busy machine, the default timeouts could cause an election that no test expects.
             .arg("--set=replication.time_scale=2")
             .args(&self.flags)
             .arg("--ready-file")
-            .arg(self.home(name).join("ready.json"));
+            .arg(self.home(place).join("ready.json"));
         if !self.proxies.is_empty() {
             let listener = ports.replication.address();
             command.arg(format!("--set=replication.listen={listener}"));
@@ -215,6 +233,19 @@ impl ReplicaSet {
         let mut process = self.running.remove(name).unwrap();
         assert_eq!(process.exit_status(), None, "member {name} had exited");
         process.kill().unwrap();
+    }
+
+    /// Stops a member gracefully.
+    #[track_caller]
+    pub(super) fn terminate(&mut self, name: Name) {
+        self.signal(name, Signal::TERM);
+        assert_eq!(self.await_exit(name), Some(0));
+    }
+
+    /// Kills a member, and removes its data directory.
+    pub(super) fn wipe(&mut self, name: Name) {
+        self.kill(name);
+        fs::remove_dir_all(self.data(name)).unwrap();
     }
 
     pub(super) fn kill_all(&mut self) {
@@ -332,6 +363,14 @@ impl ReplicaSet {
         body
     }
 
+    /// Sends more than the log holds, so that a member gets earlier messages only by copying files.
+    #[track_caller]
+    pub(super) fn overrun_log(&self, via: Name) {
+        for seed in 0..12 {
+            self.send_blob(via, 512 << 10, seed);
+        }
+    }
+
     /// Empties the queue `blobs`, which must have exactly these bodies in this order.
     #[track_caller]
     pub(super) fn assert_blobs(&self, via: Name, bodies: &[Vec<u8>]) {
@@ -360,8 +399,20 @@ impl ReplicaSet {
 impl ReplicaSet {
     /// Returns the body of the response to a GET, unless there is none or its status is not 200.
     pub(super) fn get(&self, via: Name, path: &str) -> Option<Value> {
+        let (status, body) = self.request(via, path)?;
+        (status == 200).then(|| serde_json::from_str(&body).unwrap_or_default())
+    }
+
+    /// Returns the status of the response to a GET, if there is one.
+    pub(super) fn status_of(&self, via: Name, path: &str) -> Option<u16> {
+        self.request(via, path).map(|(status, _)| status)
+    }
+
+    /// Returns the status and the body of the response to a GET, if there is one.
+    pub(super) fn request(&self, via: Name, path: &str) -> Option<(u16, String)> {
         let agent = ureq::Agent::config_builder()
             .proxy(None)
+            .http_status_as_error(false)
             .timeout_global(Some(REQUEST_TIMEOUT))
             .build()
             .new_agent();
@@ -373,11 +424,18 @@ impl ReplicaSet {
 
         let mut response = request.call().ok()?;
         let body = response.body_mut().read_to_vec().ok()?;
-        Some(serde_json::from_slice(&body).unwrap_or_default())
+        let body = String::from_utf8_lossy(&body).into_owned();
+        Some((response.status().as_u16(), body))
     }
 
+    /// Returns whether a member leads, or is a voter that has caught up.
     pub(super) fn is_ready(&self, name: Name) -> bool {
         self.get(name, "/readyz").is_some()
+    }
+
+    /// Returns whether a member serves or relays clients, even if it does not vote.
+    pub(super) fn takes_clients(&self, name: Name) -> bool {
+        self.get(name, "/readyz?relay=ok").is_some()
     }
 
     /// Returns the set as a member sees it, or null if that member does not answer.
@@ -386,9 +444,32 @@ impl ReplicaSet {
     }
 
     pub(super) fn has_alarm(&self, via: Name, code: &str) -> bool {
+        self.alarm(via, code).is_some()
+    }
+
+    /// Returns the text of an active alarm.
+    pub(super) fn alarm(&self, via: Name, code: &str) -> Option<String> {
         let report = self.report(via);
-        let mut alarms = report["alarms"].as_array().into_iter().flatten();
-        alarms.any(|alarm| alarm["code"] == code)
+        let mut alarms = report["alarms"].as_array()?.iter();
+        let alarm = alarms.find(|alarm| alarm["code"] == code)?;
+        alarm["text"].as_str().map(String::from)
+    }
+
+    /// Waits for an alarm whose text has `part`, and returns that text.
+    #[track_caller]
+    pub(super) fn await_alarm(&self, via: Name, code: &str, part: &str) -> String {
+        let what = format!("the alarm {code} with {part:?} on member {via}");
+        await_some(&what, || {
+            self.alarm(via, code).filter(|text| text.contains(part))
+        })
+    }
+
+    /// Returns what `via` reports about the member `name`, or null.
+    pub(super) fn member(&self, via: Name, name: Name) -> Value {
+        let report = self.report(via);
+        let mut members = report["members"].as_array().into_iter().flatten();
+        let member = members.find(|member| member["name"] == name);
+        member.cloned().unwrap_or_default()
     }
 
     /// Returns the leader, if all active members are ready and name the same active member.
@@ -448,6 +529,39 @@ impl ReplicaSet {
         Some(files)
     }
 
+    /// Returns the index of the last change in a member's newest checkpoint.
+    pub(super) fn checkpointed_index(&self, name: Name) -> Option<u64> {
+        // docs/formats/replica-sets.md has the fields before it.
+        const OFFSET: usize = 77;
+
+        let read_index = |file: &str| {
+            let manifest = fs::read(self.data(name).join("replica").join(file)).ok()?;
+            Some(u64::from_le_bytes(*manifest.get(OFFSET..)?.first_chunk()?))
+        };
+        read_index("manifest.0").max(read_index("manifest.1"))
+    }
+
+    /// Flips a bit of `body` in the first file of a member whose name begins with `prefix` and that
+    /// has the body.
+    #[track_caller]
+    pub(super) fn damage(&self, name: Name, prefix: &str, body: &[u8]) {
+        for entry in fs::read_dir(self.data(name).join("replica")).unwrap() {
+            let entry = entry.unwrap();
+            if !entry.file_name().to_string_lossy().starts_with(prefix) {
+                continue;
+            }
+
+            // A running member may have deleted the file.
+            let content = fs::read(entry.path()).unwrap_or_default();
+            if let Some(offset) = content.windows(body.len()).position(|part| part == body) {
+                let file = fs::File::options().write(true).open(entry.path()).unwrap();
+                file.write_all_at(&[body[0] ^ 1], offset as u64).unwrap();
+                return;
+            }
+        }
+        panic!("member {name} has not stored the body");
+    }
+
     /// Waits until all active members have the same files, byte for byte.
     #[track_caller]
     pub(super) fn await_identical_copies(&self) {
@@ -480,6 +594,53 @@ pub(super) fn await_some<T>(what: &str, probe: impl FnMut() -> Option<T>) -> T {
         panic!("timed out waiting for: {what}");
     };
     value
+}
+
+/// Polls until `condition` holds.
+#[track_caller]
+pub(super) fn await_that(what: &str, mut condition: impl FnMut() -> bool) {
+    await_some(what, || condition().then_some(()));
+}
+
+/// Returns whether `text` has a member's name as a word.
+pub(super) fn names_member(text: &str, name: Name) -> bool {
+    let mut words = text.split(|c: char| c.is_whitespace() || ",;:.()`".contains(c));
+    words.any(|word| word == name)
+}
+
+/// Returns a command that runs the shell commands `setup`, and then becomes `inner`. The words of
+/// `launcher` come before the shell.
+pub(super) fn wrapped(launcher: &[&str], setup: &str, inner: &Command) -> Command {
+    let mut command = clean_command(Path::new("env"));
+    command
+        .args(launcher)
+        .args(["sh", "-ec", &format!("{setup}; exec \"$@\""), "sh"])
+        .arg(inner.get_program())
+        .args(inner.get_args());
+    for (name, value) in inner.get_envs() {
+        if let Some(value) = value {
+            command.env(name, value);
+        }
+    }
+    command
+}
+
+/// Returns a command that runs `inner` in a network of its own, which has only loopback. It needs root.
+pub(super) fn isolated(inner: &Command) -> Command {
+    let setup = "PATH=$PATH:/usr/sbin ip link set lo up";
+    wrapped(&["unshare", "--net"], setup, inner)
+}
+
+/// Replaces all that is below `dir` with the result of [`read_tree`].
+pub(super) fn write_tree(dir: &Path, files: &BTreeMap<PathBuf, Vec<u8>>) {
+    if dir.exists() {
+        fs::remove_dir_all(dir).unwrap();
+    }
+    for (name, content) in files {
+        let path = dir.join(name);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, content).unwrap();
+    }
 }
 
 /// Returns the content of all files below `dir`, by their relative paths.

@@ -1,12 +1,10 @@
 //! A lagging, wiped, rolled-back, damaged or new member gets a complete copy.
 
-use super::fixture::{Name, ReplicaSet, SPARE, read_tree};
+use super::fixture::{Name, ReplicaSet, SPARE, await_that, isolated, read_tree, write_tree};
 use crate::cluster_view::has;
 use packhorse_test_support::{Signal, pause, until};
-use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Sends the message `last`, which only the votes of both present followers can confirm.
@@ -16,35 +14,6 @@ fn send_last_without_the_leader(set: &mut ReplicaSet) {
     set.kill(leader);
     let successor = set.await_leader();
     set.send(successor, "last");
-}
-
-fn replace_tree(dir: &Path, files: BTreeMap<PathBuf, Vec<u8>>) {
-    fs::remove_dir_all(dir).unwrap();
-    for (name, content) in files {
-        let path = dir.join(name);
-        fs::create_dir_all(path.parent().unwrap()).unwrap();
-        fs::write(path, content).unwrap();
-    }
-}
-
-/// Sends more than the log holds, so that a wiped member gets the earlier messages by copying files.
-fn overrun_log(set: &ReplicaSet, leader: Name) {
-    for seed in 0..12 {
-        set.send_blob(leader, 512 << 10, seed);
-    }
-}
-
-/// Flips a bit of `body` in a member's copy of the journal.
-fn damage(set: &ReplicaSet, member: Name, body: &[u8]) {
-    for (name, content) in set.copy(member).unwrap() {
-        if let Some(offset) = content.windows(body.len()).position(|part| part == body) {
-            let path = set.data(member).join("replica").join(name);
-            let file = File::options().write(true).open(path).unwrap();
-            file.write_all_at(&[body[0] ^ 1], offset as u64).unwrap();
-            return;
-        }
-    }
-    panic!("member {member} has not stored the body");
 }
 
 fn read_manifests(set: &ReplicaSet, member: Name) -> [Option<Vec<u8>>; 2] {
@@ -60,7 +29,7 @@ fn a_member_that_is_copying_reports_the_others_as_healthy() {
 
     // At the rate below, the copy takes at least 24 s.
     for _ in 0..4 {
-        overrun_log(&set, "a");
+        set.overrun_log("a");
     }
 
     set.kill("c");
@@ -136,7 +105,7 @@ fn a_member_with_an_older_directory_returns_as_a_voter() {
     set.await_identical_copies();
 
     set.kill(rolled_back);
-    replace_tree(&data, older_files);
+    write_tree(&data, &older_files);
 
     set.start(rolled_back);
     set.await_identical_copies();
@@ -158,7 +127,7 @@ fn a_damaged_body_on_a_follower_is_repaired() {
     }
     set.await_identical_copies();
 
-    damage(&set, damaged, b"<saddle>");
+    set.damage(damaged, "file.", b"<saddle>");
     until("the repair, and the comparison after it", || {
         let log = set.log(damaged);
         let repair = log.split_once("is repaired from another member");
@@ -190,7 +159,7 @@ fn a_write_that_a_crash_has_interrupted_is_not_reported_as_damage() {
             break body;
         }
     };
-    damage(&set, "a", body.as_bytes());
+    set.damage("a", "file.", body.as_bytes());
 
     // Without a majority, the member applies nothing while its first checks are due.
     set.start("a");
@@ -213,10 +182,10 @@ fn damage_on_the_leader_does_not_spread_through_a_wiped_member() {
     for body in ["first", "<saddle>", "last"] {
         set.send(leader, body);
     }
-    overrun_log(&set, leader);
+    set.overrun_log(leader);
     set.await_identical_copies();
 
-    damage(&set, leader, b"<saddle>");
+    set.damage(leader, "file.", b"<saddle>");
     set.kill(wiped);
     fs::remove_dir_all(set.data(wiped)).unwrap();
     set.start(wiped);
@@ -243,8 +212,8 @@ fn two_damaged_survivors_repair_each_other_and_deliver_in_order() {
     }
     set.await_identical_copies();
 
-    damage(&set, survivors[0], b"<saddle>");
-    damage(&set, survivors[1], b"<bridle>");
+    set.damage(survivors[0], "file.", b"<saddle>");
+    set.damage(survivors[1], "file.", b"<bridle>");
     set.kill(leader);
 
     let has_healed = |member| set.log(member).contains("copy agrees with the others");
@@ -336,6 +305,7 @@ fn a_member_that_was_removed_while_it_was_down_says_so() {
     set.start(removed);
     until("the alarm", || set.has_alarm(removed, "replica-removed"));
     assert!(!set.is_ready(removed));
+    assert!(!set.takes_clients(removed));
 }
 
 #[test]
@@ -346,11 +316,11 @@ fn a_page_that_no_member_has_does_not_keep_a_wiped_one_from_catching_up() {
     for body in ["first", "<saddle>", "last"] {
         set.send(leader, body);
     }
-    overrun_log(&set, leader);
+    set.overrun_log(leader);
     set.await_identical_copies();
 
-    damage(&set, leader, b"<saddle>");
-    damage(&set, followers[0], b"<saddle>");
+    set.damage(leader, "file.", b"<saddle>");
+    set.damage(followers[0], "file.", b"<saddle>");
     set.kill(followers[1]);
     fs::remove_dir_all(set.data(followers[1])).unwrap();
     set.start(followers[1]);
@@ -360,35 +330,33 @@ fn a_page_that_no_member_has_does_not_keep_a_wiped_one_from_catching_up() {
 }
 
 #[test]
-fn a_member_with_messages_that_the_majority_has_lost_stops_and_keeps_them() {
+#[ignore = "needs root and ip"]
+fn a_rolled_back_member_catches_up_after_two_starts_without_a_network() {
     let mut set = ReplicaSet::new();
-    let keeper = set.start_all();
-    let followers = set.others(keeper);
-    let rolled_back = followers[0];
-    let absent = followers[1];
-    set.send(keeper, "common");
+    let leader = set.start_all();
+    let rolled_back = set.others(leader)[0];
+    set.send(leader, "before");
     set.await_identical_copies();
 
-    set.kill(absent);
     set.pause(rolled_back);
     let older_files = read_tree(&set.data(rolled_back));
     set.resume(rolled_back);
-    for _ in 0..3 {
-        set.send(keeper, "<lost>");
+    set.send(leader, "forgotten");
+    set.await_identical_copies();
+    set.kill(rolled_back);
+    write_tree(&set.data(rolled_back), &older_files);
+
+    // Each start takes the member's log further than the others have seen it.
+    for _ in 0..2 {
+        let count_starts = |set: &ReplicaSet| set.log(rolled_back).matches("standby http=").count();
+        let earlier_starts = count_starts(&set);
+        set.spawn(rolled_back, &mut isolated(&set.serve(rolled_back)));
+        await_that("the start", || count_starts(&set) > earlier_starts);
+        set.terminate(rolled_back);
     }
 
-    set.kill_all();
-    replace_tree(&set.data(rolled_back), older_files);
     set.start(rolled_back);
-    set.start(absent);
-    let leader = set.await_leader();
-    set.send(leader, "later");
-
-    set.start(keeper);
-    assert_eq!(set.await_exit(keeper), Some(65));
-    assert!(set.log(keeper).contains("the set has lost"));
-
-    let files = read_tree(&set.data(keeper));
-    let has_lost = |content: &Vec<u8>| content.windows(6).any(|part| part == b"<lost>");
-    assert!(files.values().any(has_lost));
+    set.await_identical_copies();
+    send_last_without_the_leader(&mut set);
+    set.assert_orders(rolled_back, &["before", "forgotten", "last"]);
 }

@@ -1,6 +1,7 @@
 //! Confirmed messages survive the loss of the leader, and nothing is confirmed without a majority.
 
-use super::fixture::{ReplicaSet, SECOND_SPARE, SPARE, await_some};
+use super::fixture::{FOUNDERS, ReplicaSet, SECOND_SPARE, SPARE, await_some};
+use crate::cluster_view::has;
 use packhorse_amqp091::{Method, Table, Value};
 use packhorse_amqp091_client::{Client, Login, Publish};
 use packhorse_test_support::{Signal, pause, until};
@@ -84,6 +85,7 @@ fn nothing_is_confirmed_without_a_majority() {
         set.has_alarm(survivor, "replica-no-majority")
     });
     assert!(!set.is_ready(survivor));
+    assert!(!set.takes_clients(survivor));
     let late = set.run(survivor, "send orders late");
     assert!(!late.status.success(), "{late:?}");
 
@@ -244,4 +246,49 @@ fn a_leader_without_a_majority_stops_without_the_timeout() {
     set.signal(leader, Signal::TERM);
     assert_eq!(set.await_exit(leader), Some(0));
     assert!(!set.log(leader).contains("did not stop"));
+}
+
+#[test]
+fn a_hand_over_fails_if_the_named_member_is_not_elected() {
+    let mut set = ReplicaSet::new();
+    set.start_all();
+    set.hand_over_to("a");
+
+    // The leader takes seconds to notice the pause.
+    set.pause("b");
+    let output = set.run("a", "replica hand-over --to b");
+
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    has(&String::from_utf8_lossy(&output.stderr), "member b");
+    let leader = set.await_leader();
+    set.send(leader, "served");
+}
+
+#[test]
+fn a_rolling_restart_that_follows_readiness_changes_the_leader_at_most_twice() {
+    let mut set = ReplicaSet::new();
+    set.start_all();
+    set.hand_over_to("c");
+
+    // The worst order takes the leader whenever that has yet to restart.
+    let mut pending = Vec::from(FOUNDERS);
+    let mut leaders = vec!["c"];
+    let mut sent = Vec::new();
+    while !pending.is_empty() {
+        let leader = leaders.last();
+        let position = pending.iter().position(|name| Some(name) == leader);
+        let name = pending.remove(position.unwrap_or(0));
+
+        set.terminate(name);
+        let leader = set.await_leader();
+        set.send(leader, name);
+        sent.push(name);
+
+        set.start(name);
+        leaders.push(set.await_leader());
+    }
+
+    leaders.dedup();
+    assert!(leaders.len() <= 3, "the leaders were {leaders:?}");
+    set.assert_orders("a", &sent);
 }
