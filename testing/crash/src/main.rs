@@ -188,9 +188,15 @@ struct Replicas {
     /// The members' replication.time_scale; a higher one avoids elections on a busy machine
     #[arg(long, default_value_t = 1)]
     time_scale: u32,
+    /// How long any step may take [default: 45, or 180 with --slow]
+    #[arg(long)]
+    timeout_seconds: Option<u64>,
     /// Lets the clients send as fast as they can
     #[arg(long)]
     full_load: bool,
+    /// Lets the clients send a quarter of the usual load, so that more sets fit on a machine
+    #[arg(long, conflicts_with = "full_load")]
+    light_load: bool,
     /// Injects only these kinds of faults, in turn, such as `full-disks,wipes`
     #[arg(long, value_delimiter = ',')]
     only: Vec<replicas::Kind>,
@@ -406,7 +412,8 @@ fn contested_definitions(options: &Definitions) -> Result<bool, String> {
 
 fn replica_sets(options: &Replicas) -> Result<bool, String> {
     let [program, default_bin] = programs()?;
-    let timeout_seconds = if options.slow { 180 } else { 45 };
+    let default_timeout = if options.slow { 180 } else { 45 };
+    let timeout_seconds = options.timeout_seconds.unwrap_or(default_timeout);
     let campaign = replicas::Campaign {
         bin: options.bin.clone().unwrap_or(default_bin),
         program,
@@ -417,8 +424,10 @@ fn replica_sets(options: &Replicas) -> Result<bool, String> {
         time_scale: options.time_scale,
         is_slow: options.slow,
         has_full_load: options.full_load,
+        has_light_load: options.light_load,
         can_cut_power: layers()?,
         can_fill_disks: volumes()?,
+        can_replace_resolver: resolvers()?,
     };
 
     branches(&options.run, "replicas", |dir, count, seed| {
@@ -526,7 +535,20 @@ fn volumes() -> Result<bool, String> {
         return Ok(true);
     }
 
-    let why = "disks cannot be filled; run as root, with loop devices and e2fsprogs";
+    skip("disks cannot be filled; run as root, with loop devices and e2fsprogs")
+}
+
+/// Returns whether a process can have its own resolver. If not, prints `SKIPPED`, or fails in CI.
+fn resolvers() -> Result<bool, String> {
+    if replicas::can_replace_resolver() {
+        return Ok(true);
+    }
+
+    skip("names cannot be made to fail; run as root, with unshare")
+}
+
+/// Prints `SKIPPED` and returns false, or fails in CI.
+fn skip(why: &str) -> Result<bool, String> {
     if std::env::var("CI").is_ok_and(|value| value == "true") {
         return Err(why.into());
     }

@@ -16,6 +16,9 @@ pub(super) const ONCE: &str = "once";
 /// More messages or transactions than any run reaches.
 const UNLIMITED: u64 = 1 << 40;
 
+/// A longer interval between bursts does not slow transactions down any further.
+const MAX_PACED_INTERVAL_MS: u64 = 500;
+
 /// The kind of a client process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -109,14 +112,16 @@ impl Pace {
             };
         };
 
+        // Transactions slow down with the bursts, but a slow run must still finish some.
+        let paced_ms = interval_ms.min(MAX_PACED_INTERVAL_MS);
         Pace {
             burst: 25,
             burst_interval_us: interval_ms * 1_000,
             // A producer that resends begins a large message anew on each connection. On a slow
             // broker it would never get past that message if connections were short.
             reconnect_interval_us: interval_ms * 60_000,
-            transaction_step_us: 15_000,
-            branch_step_us: 10_000,
+            transaction_step_us: paced_ms * 120,
+            branch_step_us: paced_ms * 80,
             // Fewer messages need a greater share of large ones for a fault to meet any.
             habits: Habits {
                 huge_percent: 12,

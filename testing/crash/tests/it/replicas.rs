@@ -32,11 +32,16 @@ fn run(seed: u64, kinds: &[&str]) -> String {
 
 #[test]
 fn a_replica_set_keeps_the_guarantees_of_one_broker_under_faults() {
-    // This seed kills the leader and separates a follower. Its log is large, so that no member
-    // has to copy files, which can take minutes on a busy machine.
+    // This seed kills the leader, separates a follower, and checks the tolerated failures after the
+    // hand-over. Its log is large, so that no member has to copy files, which can take minutes on a
+    // busy machine.
     let totals = run(27, &["kills", "outbound-partitions", "hand-overs"]);
 
-    for counter in ["branches decided", "take-overs"] {
+    for counter in [
+        "branches decided",
+        "take-overs",
+        "tolerated failures checked",
+    ] {
         assert!(totals.contains(counter), "{totals}");
         assert!(!totals.contains(&format!(" 0 {counter}")), "{totals}");
     }

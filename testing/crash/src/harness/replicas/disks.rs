@@ -4,10 +4,10 @@ use super::fault::{Kind, Outage};
 use super::files;
 use crate::harness::topics::Stop;
 use packhorse_test_support::{Volume, pause};
-use rustix::fs::{FallocateFlags, fallocate};
+use rustix::fs::{FallocateFlags, fallocate, fstatvfs};
 use std::fs::{self, File};
 use std::panic::catch_unwind;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::{self, JoinHandle};
@@ -15,10 +15,12 @@ use std::time::Duration;
 
 /// The image is sparse, so it takes only the space that is written.
 pub(super) const VOLUME_BYTES: u64 = 1 << 30;
+/// The members' `data.min_free_bytes` in a run with unequal space.
+pub(super) const WATERMARK_BYTES: u64 = 6 << 20;
 const PROBE_BYTES: u64 = 16 << 20;
 /// How soon a filler takes the space that a member has freed.
 const REFILL_INTERVAL: Duration = Duration::from_millis(50);
-/// A filler grows in steps of each size until one fails.
+/// A ballast grows in steps of each size until one fails.
 const FILL_STEPS: [u64; 3] = [64 << 20, 1 << 20, 4 << 10];
 
 /// The kind of file system that all members of a run have.
@@ -37,6 +39,7 @@ impl Disk {
         match kind {
             Kind::Outage(Outage::PowerCut) => self == Disk::LosesPower,
             Kind::Outage(Outage::FullDisk) => self == Disk::Small,
+            _ if kind.has_unequal_space() => self == Disk::Small,
             // A later power cut could undo a part of what the harness has done to the files.
             _ if kind.takes_data() => self != Disk::LosesPower,
             _ => true,
@@ -57,45 +60,76 @@ pub fn can_mount_volumes() -> bool {
     is_mounted
 }
 
-/// A file that keeps a volume full, although the member deletes files.
-pub(super) struct Filler {
+/// A file that takes space from a volume. Space that the member frees later stays free.
+pub(super) struct Ballast {
     path: PathBuf,
+    file: File,
+    bytes: u64,
+}
+
+impl Ballast {
+    /// Returns once about `free_bytes` are left.
+    pub(super) fn leave_free(volume: &Volume, free_bytes: u64) -> Result<Ballast, String> {
+        let path = volume.path().join("ballast");
+        let file = File::create(&path).map_err(|error| files::describe(&path, &error))?;
+
+        let mut ballast = Ballast {
+            path,
+            file,
+            bytes: 0,
+        };
+        ballast.grow(free_bytes);
+        Ok(ballast)
+    }
+
+    /// Frees the space.
+    pub(super) fn remove(self) -> Result<(), String> {
+        fs::remove_file(&self.path).map_err(|error| files::describe(&self.path, &error))
+    }
+
+    fn grow(&mut self, free_bytes: u64) {
+        for step in FILL_STEPS {
+            while self.free_bytes() >= free_bytes + step
+                && fallocate(&self.file, FallocateFlags::empty(), self.bytes, step).is_ok()
+            {
+                self.bytes += step;
+            }
+        }
+    }
+
+    fn free_bytes(&self) -> u64 {
+        let statistics = fstatvfs(&self.file).expect("the volume is mounted");
+        statistics.f_bavail * statistics.f_frsize
+    }
+}
+
+/// A ballast that also takes the space that the member frees.
+pub(super) struct Filler {
     stop: Stop,
-    thread: JoinHandle<()>,
+    thread: JoinHandle<Ballast>,
 }
 
 impl Filler {
-    /// Returns once the file system of `dir` is full.
-    pub(super) fn start(dir: &Path) -> Result<Filler, String> {
-        let path = dir.join("filler");
-        let file = File::create(&path).map_err(|error| files::describe(&path, &error))?;
-        let mut length = fill(&file, 0);
+    /// Returns once about `free_bytes` are left.
+    pub(super) fn start(volume: &Volume, free_bytes: u64) -> Result<Filler, String> {
+        let mut ballast = Ballast::leave_free(volume, free_bytes)?;
 
         let stop = Stop::default();
         let is_stopped = Arc::clone(&stop.0);
         let thread = thread::spawn(move || {
             while !is_stopped.load(Ordering::Relaxed) {
-                length = fill(&file, length);
+                ballast.grow(free_bytes);
                 pause(REFILL_INTERVAL);
             }
+            ballast
         });
-        Ok(Filler { path, stop, thread })
+        Ok(Filler { stop, thread })
     }
 
     /// Frees the space.
     pub(super) fn remove(self) -> Result<(), String> {
         drop(self.stop);
-        self.thread.join().map_err(|_| "the filler panicked")?;
-        fs::remove_file(&self.path).map_err(|error| files::describe(&self.path, &error))
+        let ballast = self.thread.join().map_err(|_| "the filler panicked")?;
+        ballast.remove()
     }
-}
-
-/// Extends a file from `length` for as long as there is space. Returns its new length.
-fn fill(file: &File, mut length: u64) -> u64 {
-    for step in FILL_STEPS {
-        while fallocate(file, FallocateFlags::empty(), length, step).is_ok() {
-            length += step;
-        }
-    }
-    length
 }

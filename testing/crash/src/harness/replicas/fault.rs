@@ -22,6 +22,28 @@ pub enum Outage {
     FullDisk,
 }
 
+/// What happens to the target while names do not resolve.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Incident {
+    /// Nothing.
+    None,
+    /// It hands over.
+    HandOver,
+    /// It is killed and started.
+    Kill,
+    /// It is shut down gracefully and started.
+    Restart,
+}
+
+/// The only thing that an operator waits for before stopping the next member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Indicator {
+    /// `/readyz` of the restarted member answers 200.
+    Readiness,
+    /// The status says that a failure is tolerated.
+    Status,
+}
+
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -45,10 +67,24 @@ pub enum Kind {
     FlipLog,
     /// The journal's last block is damaged on the member that is elected next.
     FlipLastBlock,
+    /// A member is killed, and stays dead during the next faults.
+    Absence,
+    /// The members' names stop resolving.
+    NameOutage(Incident),
+    /// A member gets a small empty volume, and a backlog is larger than that.
+    Overfill,
+    /// Another program fills the leader's volume, and keeps it full until another member serves.
+    FullLeader,
+    /// Another program fills all followers' volumes while large messages arrive.
+    FullFollowers,
+    /// An operator restarts one member after the other.
+    RollingRestart(Indicator),
+    /// The same, and one member returns with an empty directory.
+    RollingWipe(Indicator),
 }
 
 impl Kind {
-    pub(super) const ALL: [Kind; 18] = [
+    pub(super) const ALL: [Kind; 30] = [
         Kind::Outage(Outage::Kill),
         Kind::Outage(Outage::Terminate),
         Kind::Outage(Outage::Pause),
@@ -67,6 +103,18 @@ impl Kind {
         Kind::FlipFile,
         Kind::FlipLog,
         Kind::FlipLastBlock,
+        Kind::Absence,
+        Kind::NameOutage(Incident::None),
+        Kind::NameOutage(Incident::HandOver),
+        Kind::NameOutage(Incident::Kill),
+        Kind::NameOutage(Incident::Restart),
+        Kind::Overfill,
+        Kind::FullLeader,
+        Kind::FullFollowers,
+        Kind::RollingRestart(Indicator::Readiness),
+        Kind::RollingRestart(Indicator::Status),
+        Kind::RollingWipe(Indicator::Readiness),
+        Kind::RollingWipe(Indicator::Status),
     ];
 
     pub(super) fn name(self) -> &'static str {
@@ -89,6 +137,18 @@ impl Kind {
             Kind::FlipFile => "damaged files",
             Kind::FlipLog => "damaged logs",
             Kind::FlipLastBlock => "damaged last blocks",
+            Kind::Absence => "long absences",
+            Kind::NameOutage(Incident::None) => "name outages",
+            Kind::NameOutage(Incident::HandOver) => "nameless hand-overs",
+            Kind::NameOutage(Incident::Kill) => "nameless kills",
+            Kind::NameOutage(Incident::Restart) => "nameless restarts",
+            Kind::Overfill => "overfilled volumes",
+            Kind::FullLeader => "full leaders",
+            Kind::FullFollowers => "full followers",
+            Kind::RollingRestart(Indicator::Readiness) => "rolling restarts by readiness",
+            Kind::RollingRestart(Indicator::Status) => "rolling restarts by status",
+            Kind::RollingWipe(Indicator::Readiness) => "rolling wipes by readiness",
+            Kind::RollingWipe(Indicator::Status) => "rolling wipes by status",
         }
     }
 
@@ -115,15 +175,50 @@ impl Kind {
             Kind::Outage(Outage::Kill) => &[Leader, Leader, Follower, All],
             Kind::Outage(Outage::Pause) => &[Leader, Leader, Follower, Followers],
             Kind::Outage(Outage::PowerCut | Outage::FullDisk) => &[Leader, Follower, All],
-            Kind::HandOver => &[Leader],
-            Kind::LongPause | Kind::FlipLastBlock => &[Follower],
+            Kind::HandOver | Kind::FullLeader | Kind::NameOutage(Incident::HandOver) => &[Leader],
+            Kind::NameOutage(Incident::Kill) => &[Leader, Leader, Follower, All],
+            Kind::NameOutage(Incident::None) | Kind::RollingRestart(_) | Kind::RollingWipe(_) => {
+                &[All]
+            }
+            Kind::FullFollowers => &[Followers],
+            Kind::LongPause | Kind::FlipLastBlock | Kind::Overfill => &[Follower],
             _ => &[Leader, Leader, Follower],
         }
     }
 
     /// Returns whether a member loses data that it has flushed.
     pub(super) fn takes_data(self) -> bool {
-        self.hides_damage() || matches!(self, Kind::Wipe | Kind::KillCatchingUp | Kind::RollBack)
+        let replaces_directory = matches!(
+            self,
+            Kind::Wipe
+                | Kind::KillCatchingUp
+                | Kind::RollBack
+                | Kind::Overfill
+                | Kind::RollingWipe(_)
+        );
+        replaces_directory || self.hides_damage()
+    }
+
+    /// Returns whether the set must recover while members still lack space.
+    pub(super) fn has_unequal_space(self) -> bool {
+        matches!(
+            self,
+            Kind::Overfill | Kind::FullLeader | Kind::FullFollowers
+        )
+    }
+
+    pub(super) fn needs_names(self) -> bool {
+        matches!(self, Kind::NameOutage(_))
+    }
+
+    /// Returns whether a set of `members` must get through this fault while one of them is dead.
+    pub(super) fn allows_absence(self, members: usize) -> bool {
+        match self {
+            Kind::Absence | Kind::FlipLastBlock | Kind::FlipFile | Kind::FlipLog => false,
+            Kind::Outage(_) | Kind::Overlap | Kind::HandOver | Kind::NameOutage(_) => true,
+            // These end only if a majority remains beside their target.
+            _ => members > 3,
+        }
     }
 
     /// Returns whether damage may remain although the set reports that it is healthy.
@@ -136,9 +231,14 @@ impl Kind {
         // A member that finds damage, or whose disk is full, passes the leadership on.
         let may_hand_over = matches!(
             self,
-            Kind::Outage(Outage::Terminate | Outage::FullDisk) | Kind::HandOver | Kind::FlipFile
+            Kind::Outage(Outage::Terminate | Outage::FullDisk)
+                | Kind::HandOver
+                | Kind::FlipFile
+                | Kind::NameOutage(Incident::None | Incident::HandOver | Incident::Restart)
+                | Kind::RollingRestart(_)
+                | Kind::RollingWipe(_)
         );
-        if may_hand_over || target == Target::Follower {
+        if may_hand_over || self.has_unequal_space() || target == Target::Follower {
             super::tenures::GRACEFUL
         } else {
             BrokerChange::Kill
@@ -182,6 +282,10 @@ pub(super) struct Fault {
     pub(super) target: Target,
     /// The minimum time for which the target stays out of service.
     pub(super) duration: Duration,
+    /// Whether the member of an earlier [`Kind::Absence`] is still dead.
+    pub(super) is_during_absence: bool,
+    /// Whether any member is killed afterwards, as soon as a status says that this is tolerated.
+    pub(super) checks_tolerance: bool,
 }
 
 impl Fault {

@@ -1,7 +1,8 @@
-//! Applies one fault to a healthy set, and undoes it. All members run again afterwards.
+//! Applies one fault to a healthy set, and undoes it. The same members run again afterwards,
+//! except that a long absence leaves its member dead.
 
 use super::disks::Filler;
-use super::fault::{Fault, Kind, Outage, Target};
+use super::fault::{Fault, Incident, Kind, Outage, Target};
 use super::files;
 use super::member::Member;
 use super::network::Cut;
@@ -9,6 +10,7 @@ use super::run::Run;
 use super::scenario::LONG_FAULT_MS;
 use super::set::ReplicaSet;
 use super::tenures::GRACEFUL;
+use super::traffic::{Backlog, MEDIUM_BYTES};
 use crate::power::{Moment, Side};
 use packhorse_history::Event;
 use packhorse_test_support::{Signal, pause};
@@ -31,11 +33,11 @@ const MAX_OVERLAP_DELAY_MS: usize = 2_000;
 const MAX_OVERLAP_REST_MS: usize = 500;
 /// A copy is interrupted up to this long after it has begun.
 const MAX_COPY_MS: usize = 20;
-/// These messages take more than twice the space of the small log.
-const CONFIRMS_DURING_LONG_PAUSE: u64 = 32_000;
+/// This is more than twice the size of the small log.
+const LONG_PAUSE_BYTES: usize = 40 << 20;
 
 /// An outage that has begun.
-struct Active {
+pub(super) struct Active {
     outage: Outage,
     members: Vec<usize>,
     fillers: Vec<Filler>,
@@ -44,22 +46,34 @@ struct Active {
 
 impl Run<'_> {
     pub(super) fn inject(&mut self, fault: Fault, leader: usize) -> Result<(), String> {
-        let count = self.set.members.len();
+        let mut running = self.set.running();
         let follower = self.other_member(leader);
         let targets = match fault.target {
             Target::Leader => vec![leader],
             Target::Follower => vec![follower],
-            Target::Followers => Vec::from_iter((0..count).filter(|member| *member != leader)),
-            Target::All => Vec::from_iter(0..count),
+            Target::Followers => {
+                running.retain(|member| *member != leader);
+                running
+            }
+            Target::All => running,
         };
         let target = targets[0];
 
         match fault.kind {
-            Kind::Outage(outage) => return self.run_outage(outage, targets, fault),
+            Kind::Outage(outage) => return self.run_outage(outage, targets, fault.duration),
             Kind::Overlap => return self.overlap(target, fault),
             Kind::LongPause => return self.pause_beyond_log(target),
             Kind::HandOver => return self.hand_over(leader, follower),
             Kind::KillCatchingUp => return self.interrupt_copy(target, fault.duration),
+            Kind::Absence => return self.begin_absence(target),
+            Kind::NameOutage(incident) => {
+                return self.run_name_outage(incident, targets, fault.duration);
+            }
+            Kind::Overfill => return self.overfill(target),
+            Kind::FullLeader => return self.fill_leader(target),
+            Kind::FullFollowers => return self.fill_followers(&targets, fault.duration),
+            Kind::RollingRestart(indicator) => return self.roll(indicator, false),
+            Kind::RollingWipe(indicator) => return self.roll(indicator, true),
             Kind::FlipLastBlock => unreachable!("this fault runs before the load"),
             Kind::Wipe => self.wipe(target)?,
             Kind::RollBack => self.roll_back(target)?,
@@ -72,19 +86,60 @@ impl Run<'_> {
         self.set.start(&targets)
     }
 
-    fn other_member(&mut self, member: usize) -> usize {
-        let count = self.set.members.len();
-        (member + 1 + self.random.below(count - 1)) % count
+    /// Returns any running member but this one.
+    pub(super) fn other_member(&mut self, member: usize) -> usize {
+        let mut others = self.set.running();
+        others.retain(|other| *other != member);
+        *self.random.pick(&others)
+    }
+
+    fn begin_absence(&mut self, member: usize) -> Result<(), String> {
+        self.note("the absence begins", &[member])?;
+        self.set.kill(&[member]);
+        self.absent = Some(member);
+        Ok(())
+    }
+
+    /// The set must become healthy and accept new clients before the names resolve again.
+    fn run_name_outage(
+        &mut self,
+        incident: Incident,
+        targets: Vec<usize>,
+        duration: Duration,
+    ) -> Result<(), String> {
+        let running = self.set.running();
+        self.note("names stop resolving", &running)?;
+        for &member in &running {
+            self.set.members[member].resolver().remove_names()?;
+        }
+
+        match incident {
+            Incident::None => pause(duration),
+            Incident::HandOver => {
+                let successor = self.other_member(targets[0]);
+                self.hand_over(targets[0], successor)?;
+            }
+            Incident::Kill => self.run_outage(Outage::Kill, targets, duration)?,
+            Incident::Restart => self.run_outage(Outage::Terminate, targets, duration)?,
+        }
+        self.set.await_healthy()?;
+        self.await_service("while names do not resolve")?;
+
+        self.note("names resolve", &running)?;
+        for &member in &running {
+            self.set.members[member].resolver().restore_names()?;
+        }
+        Ok(())
     }
 
     fn run_outage(
         &mut self,
         outage: Outage,
         members: Vec<usize>,
-        fault: Fault,
+        duration: Duration,
     ) -> Result<(), String> {
         let active = self.begin(outage, members)?;
-        self.hold(&[&active], fault.duration)?;
+        self.hold(&[&active], duration)?;
         self.end(active)
     }
 
@@ -116,7 +171,7 @@ impl Run<'_> {
         self.end(both.remove(0))
     }
 
-    fn begin(&mut self, outage: Outage, members: Vec<usize>) -> Result<Active, String> {
+    pub(super) fn begin(&mut self, outage: Outage, members: Vec<usize>) -> Result<Active, String> {
         self.note(&format!("{outage:?} begins"), &members)?;
         let began = Instant::now();
         let mut fillers = Vec::new();
@@ -139,7 +194,7 @@ impl Run<'_> {
             }
             Outage::FullDisk => {
                 for &member in &members {
-                    fillers.push(self.set.members[member].fill_disk()?);
+                    fillers.push(Filler::start(self.set.members[member].volume(), 0)?);
                 }
             }
         }
@@ -152,7 +207,7 @@ impl Run<'_> {
         })
     }
 
-    fn end(&mut self, active: Active) -> Result<(), String> {
+    pub(super) fn end(&mut self, active: Active) -> Result<(), String> {
         let Active {
             outage, members, ..
         } = &active;
@@ -188,7 +243,8 @@ impl Run<'_> {
         }
 
         let affected: usize = outages.iter().map(|active| active.members.len()).sum();
-        if affected * 2 > self.set.members.len() {
+        let absent = usize::from(self.absent.is_some());
+        if (affected + absent) * 2 > self.set.members.len() {
             return self.hold_without_majority(duration);
         }
 
@@ -223,15 +279,15 @@ impl Run<'_> {
     fn pause_beyond_log(&mut self, follower: usize) -> Result<(), String> {
         let active = self.begin(Outage::Pause, vec![follower])?;
 
-        // Each step has its own timeout, so that a slow machine is not taken for a stopped set.
-        let goal = self.fleet.sums()?.confirmed + CONFIRMS_DURING_LONG_PAUSE;
-        while self.fleet.sums()?.confirmed < goal {
-            self.await_confirms("confirms while a follower is paused")?;
-        }
+        let what = "confirms while a follower is paused";
+        let entrance = self.other_member(follower);
+        let mut backlog = Backlog::store(self.set, entrance, LONG_PAUSE_BYTES, MEDIUM_BYTES, what)?;
+        self.await_confirms(what)?;
+        backlog.consume(self.set, "a backlog while a follower is paused")?;
         self.end(active)
     }
 
-    fn hand_over(&mut self, leader: usize, successor: usize) -> Result<(), String> {
+    pub(super) fn hand_over(&mut self, leader: usize, successor: usize) -> Result<(), String> {
         let http = self.set.members[leader].setup.http;
         let body = json!({ "to": self.set.members[successor].name }).to_string();
         let take_overs = self.tenures.take_overs();
@@ -274,7 +330,7 @@ impl Run<'_> {
         }
     }
 
-    fn wipe(&mut self, target: usize) -> Result<(), String> {
+    pub(super) fn wipe(&mut self, target: usize) -> Result<(), String> {
         let member = &mut self.set.members[target];
         member.kill();
 
@@ -338,7 +394,7 @@ impl Run<'_> {
     }
 
     /// Puts a step of a fault in the history, for whoever examines a failed run.
-    fn note(&mut self, step: &str, members: &[usize]) -> Result<(), String> {
+    pub(super) fn note(&mut self, step: &str, members: &[usize]) -> Result<(), String> {
         let names = Vec::from_iter(members.iter().map(|member| self.set.members[*member].name));
         let target = names.join(",");
 

@@ -1,16 +1,20 @@
 //! One member: its process, and the ports and directory that it keeps over restarts.
 
-use super::disks::{Filler, VOLUME_BYTES};
+use super::disks::VOLUME_BYTES;
 use super::files;
+use super::names::Resolver;
 use super::status::StatusClient;
 use crate::harness::{Broker, Setup};
 use crate::power::{self, Layer};
 use packhorse_test_support::{ReservedPort, Signal, Volume, log_tail, read_log};
 use std::fs;
 use std::path::Path;
+use std::time::Instant;
 
 /// Number of log lines in the description of a member.
 const DESCRIBED_LINES: usize = 4;
+/// The directory of the small volume, below that of the member.
+const SMALL_VOLUME: &str = "small";
 
 pub(super) struct Member {
     pub(super) name: &'static str,
@@ -20,6 +24,12 @@ pub(super) struct Member {
     pub(super) layer: Option<Layer>,
     /// The file system of the data directory, in a run with full disks.
     volume: Option<Volume>,
+    /// Replaces `volume` during one fault.
+    small_volume: Option<Volume>,
+    /// Present in a run with name outages.
+    pub(super) resolver: Option<Resolver>,
+    /// When the process was last started.
+    pub(super) started: Instant,
     pub(super) setup: Setup,
     /// Further arguments of `packhorse serve`.
     pub(super) flags: Vec<String>,
@@ -56,6 +66,9 @@ impl Member {
             process: None,
             layer: None,
             volume: None,
+            small_volume: None,
+            resolver: None,
+            started: Instant::now(),
             setup,
             flags: Vec::new(),
             replication: ReservedPort::any(),
@@ -87,20 +100,64 @@ impl Member {
         self.volume = Some(volume);
     }
 
-    pub(super) fn fill_disk(&self) -> Result<Filler, String> {
-        let volume = self
-            .volume
-            .as_ref()
-            .expect("a run with full disks has volumes");
-        Filler::start(volume.path())
+    /// Lets the member start with an empty directory on a volume of this size. It must be wiped.
+    pub(super) fn mount_small_volume(&mut self, bytes: u64) -> Result<(), String> {
+        let dir = self.setup.dir.join(SMALL_VOLUME);
+        fs::create_dir(&dir).map_err(|error| files::describe(&dir, &error))?;
+
+        self.small_volume = Some(Volume::mount(&dir, bytes));
+        self.setup.data = self.volume().path().join("data");
+        Ok(())
+    }
+
+    /// Moves the data directory back to the usual volume. The member must be down.
+    pub(super) fn leave_small_volume(&mut self) -> Result<(), String> {
+        let small_volume = self.small_volume.take();
+        let data = self.volume().path().join("data");
+        files::copy_tree(&self.setup.data, &data)
+            .map_err(|error| files::describe(&data, &error))?;
+        self.setup.data = data;
+
+        drop(small_volume);
+        let dir = self.setup.dir.join(SMALL_VOLUME);
+        fs::remove_dir_all(&dir).map_err(|error| files::describe(&dir, &error))
+    }
+
+    /// Returns the size of the member's copy of the journal.
+    pub(super) fn journal_bytes(&self) -> u64 {
+        let paths = files::list(&self.setup.data, files::MIRROR).unwrap_or_default();
+        // A running member may delete a file meanwhile.
+        let existing = paths.iter().filter_map(|path| fs::metadata(path).ok());
+        existing.map(|metadata| metadata.len()).sum()
+    }
+
+    /// Returns the volume that holds the data directory at present.
+    pub(super) fn volume(&self) -> &Volume {
+        let volume = self.small_volume.as_ref().or(self.volume.as_ref());
+        volume.expect("a run with full disks has volumes")
+    }
+
+    pub(super) fn resolver(&self) -> &Resolver {
+        let resolver = self.resolver.as_ref();
+        resolver.expect("a run with name outages has resolvers")
     }
 
     /// Starts the process without waiting for it.
     pub(super) fn start(&mut self) -> Result<(), String> {
         let mut command = self.setup.command();
         command.args(&self.flags);
+        if let Some(resolver) = &self.resolver {
+            command = resolver.wrap(&command);
+        }
+
+        self.started = Instant::now();
         self.process = Some(Broker::spawn(&self.setup, &mut command)?);
         Ok(())
+    }
+
+    /// Returns whether the run has started the process and not ended it since.
+    pub(super) fn is_running(&self) -> bool {
+        self.process.is_some()
     }
 
     pub(super) fn broker(&self) -> &Broker {
@@ -132,6 +189,19 @@ impl Member {
             return Ok(());
         };
         Err(self.with_log(&format!("ended by itself ({status})")))
+    }
+
+    /// Fails if the member has set its copy aside because the leader lacks committed changes. The
+    /// member rejoins after that, but only faults on two members could excuse it.
+    pub(super) fn check_not_diverged(&self) -> Result<(), String> {
+        let entries = fs::read_dir(&self.setup.data).into_iter().flatten();
+        for entry in entries.flatten() {
+            if entry.file_name().to_string_lossy().starts_with("diverged.") {
+                let path = entry.path();
+                return Err(self.with_log(&format!("has diverged, see {}", path.display())));
+            }
+        }
+        Ok(())
     }
 
     /// Returns how often the member has begun to copy files from a leader.

@@ -1,11 +1,12 @@
 //! The kill harness on a replica set, which must give exactly the guarantees of one broker.
 //!
 //! Each seed founds a set, spreads the clients over its members, and injects several faults. The
-//! set must be healthy before each of them. Then the queues are drained, the members' copies are
-//! compared, and the histories are checked.
+//! set must become healthy and serve again after each of them. Then the queues are drained, the
+//! members' copies are compared, and the histories are checked.
 //!
 //! Start reading at `run.rs`. `fault.rs` lists the faults, `scenario.rs` draws them, and `inject.rs`
-//! applies them. `hazards.rs` checks that the runs detect planted bugs.
+//! applies them, with `space.rs` and `operator.rs`. `hazards.rs` checks that the runs detect planted
+//! bugs.
 
 mod copies;
 mod dialer;
@@ -16,16 +17,21 @@ mod hazards;
 mod inject;
 mod last_block;
 mod member;
+mod names;
 mod network;
+mod operator;
 mod run;
 mod scenario;
 mod set;
+mod space;
 mod status;
 mod tenures;
+mod traffic;
 mod verdict;
 
 pub use disks::can_mount_volumes;
 pub use fault::Kind;
+pub use names::can_replace_resolver;
 
 use crate::transact::Figures;
 use fault::Target;
@@ -69,10 +75,14 @@ pub struct Campaign {
     pub is_slow: bool,
     /// Whether the clients send as fast as they can.
     pub has_full_load: bool,
+    /// Whether the clients send a quarter of the usual load, so that more sets fit on a machine.
+    pub has_light_load: bool,
     /// Whether the file system for power cuts can be mounted.
     pub can_cut_power: bool,
     /// Whether the small volumes for full disks can be mounted.
     pub can_fill_disks: bool,
+    /// Whether members can be given their own resolvers, for name outages.
+    pub can_replace_resolver: bool,
 }
 
 impl Campaign {
@@ -158,6 +168,9 @@ impl Campaign {
         }
         if self.has_full_load {
             command += " --full-load";
+        }
+        if self.has_light_load {
+            command += " --light-load";
         }
         if self.time_scale > 1 {
             command += &format!(" --time-scale {}", self.time_scale);

@@ -36,8 +36,6 @@ const MAX_FAULT_DELAY_MS: usize = 300;
 const SLOWNESS_CHECK: Duration = Duration::from_secs(10);
 /// How long a slow link may keep the end of a relayed connection from the leader.
 const SLOW_LINK_SILENCE: Duration = Duration::from_secs(15);
-/// The pause between two rounds of the topic workload, unless the load is full.
-const TOPIC_PAUSE: Duration = Duration::from_millis(20);
 
 /// The state of a run while its clients work.
 pub(super) struct Run<'a> {
@@ -50,6 +48,8 @@ pub(super) struct Run<'a> {
     pub(super) fleet: Fleet,
     /// The longest time for which a member was paused or separated.
     pub(super) longest_silence: Duration,
+    /// The member that stays dead over several faults.
+    pub(super) absent: Option<usize>,
     canary: &'a Canary,
     fault_times_ns: Vec<u64>,
     outcome: Outcome,
@@ -165,6 +165,7 @@ fn apply_load(
         canary: &canary,
         fleet,
         longest_silence: Duration::ZERO,
+        absent: None,
         fault_times_ns: Vec::new(),
         outcome: Outcome::default(),
     };
@@ -218,8 +219,7 @@ impl Run<'_> {
 
         self.await_leader()?;
         let history = open_history(dir, "topics", plan)?;
-        let topic_pause = plan.burst_interval_ms.map(|_| TOPIC_PAUSE);
-        let topics = TopicLoad::start(self.random_listener(), history, topic_pause);
+        let topics = TopicLoad::start(self.random_listener(), history, scenario.topic_pause);
         let history = open_history(dir, "expiry", plan)?;
         let expiry = ExpiryWatch::start(self.random_listener(), plan.run, history);
 
@@ -231,6 +231,7 @@ impl Run<'_> {
                 self.run_fault(fault)?;
             }
         }
+        self.end_absence()?;
         self.await_confirms("confirms after the last fault")?;
 
         self.finish("the topic workload", || topics.finish())?;
@@ -274,8 +275,9 @@ impl Run<'_> {
         pause(Duration::from_millis(ms as u64));
     }
 
-    fn random_listener(&mut self) -> SocketAddr {
-        self.random.pick(&self.set.members).setup.amqp
+    pub(super) fn random_listener(&mut self) -> SocketAddr {
+        let member = *self.random.pick(&self.set.running());
+        self.set.members[member].setup.amqp
     }
 
     /// Slows links and disks down for good, and checks that this alone causes no take-over.
@@ -296,6 +298,12 @@ impl Run<'_> {
     }
 
     fn run_fault(&mut self, fault: Fault) -> Result<(), String> {
+        if fault.is_during_absence {
+            self.figures.count("faults while a member was dead", 1);
+        } else {
+            self.end_absence()?;
+        }
+
         self.await_confirms("confirms before a fault")?;
         self.pause_up_to_ms(MAX_FAULT_DELAY_MS);
         let leader = self.await_leader()?;
@@ -307,11 +315,35 @@ impl Run<'_> {
         self.tenures.set_ending(fault.kind.ending(fault.target));
 
         self.inject(fault, leader)
-            .and_then(|()| self.await_leader())
+            .and_then(|()| self.await_recovery(fault.checks_tolerance))
             .map_err(|error| format!("{name} ({:?}): {error}", fault.duration))?;
 
         self.tenures.set_ending(GRACEFUL);
         self.record_fault(&name, false)
+    }
+
+    /// Starts the member that has stayed dead, if there is one.
+    fn end_absence(&mut self) -> Result<(), String> {
+        let Some(member) = self.absent.take() else {
+            return Ok(());
+        };
+
+        let name = "the return of an absent member";
+        self.record_fault(name, true)?;
+        self.set.start(&[member])?;
+        self.await_recovery(true)
+            .map_err(|error| format!("{name}: {error}"))?;
+        self.record_fault(name, false)
+    }
+
+    /// Waits until the set has become healthy by itself, and serves through every running member.
+    fn await_recovery(&mut self, checks_tolerance: bool) -> Result<(), String> {
+        if checks_tolerance {
+            self.check_first_tolerance()?;
+        }
+
+        self.await_leader()?;
+        self.set.await_service("after the fault")
     }
 
     fn record_fault(&mut self, kind: &str, start: bool) -> Result<(), String> {
@@ -327,11 +359,17 @@ impl Run<'_> {
         let leader = self.set.await_healthy()?;
 
         // A delivery also waits for the followers, and for the proxies in this process.
-        let members = self.set.members.iter();
+        let members = self.set.members.iter().filter(|member| member.is_running());
         let mut pids = Vec::from_iter(members.map(|member| member.broker().pid()));
         pids.push(std::process::id());
         self.canary.follow(pids);
         Ok(leader)
+    }
+
+    /// Waits until the set serves both new clients and those of the load.
+    pub(super) fn await_service(&mut self, when: &str) -> Result<(), String> {
+        self.set.await_service(when)?;
+        self.await_confirms(&format!("confirms {when}"))
     }
 
     /// Waits until the set has confirmed some more messages.

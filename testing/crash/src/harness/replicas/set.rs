@@ -4,8 +4,10 @@ use super::Campaign;
 use super::disks::Disk;
 use super::files;
 use super::member::Member;
+use super::names::{Resolver, host_name};
 use super::network::Network;
 use super::scenario::Scenario;
+use super::traffic;
 use crate::Random;
 use crate::harness::run::ADDRESSES;
 use packhorse_test_support::{Conditions, Signal, SlowFlush, Wait};
@@ -16,7 +18,7 @@ use std::time::Duration;
 const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
 const SECRET: &str = "a secret of the replica set";
 
-/// The state of a set in which any member may fail.
+/// The state of a set in which all running members vote and are ready.
 #[derive(Clone, Copy)]
 pub(super) struct Health {
     pub(super) leader: usize,
@@ -49,10 +51,11 @@ impl ReplicaSet {
         };
 
         let config = dir.join("packhorse.toml");
-        fs::write(&config, format!("address = [{ADDRESSES}]"))
-            .map_err(|error| files::describe(&config, &error))?;
+        let addresses = format!("address = [{ADDRESSES}{}]", traffic::ADDRESSES);
+        fs::write(&config, addresses).map_err(|error| files::describe(&config, &error))?;
 
-        for name in &NAMES[..scenario.members] {
+        let names = &NAMES[..scenario.members];
+        for name in names {
             let mut member = Member::new(name, &campaign.bin, dir)?;
             member.setup.settings.clone_from(&scenario.plan.settings);
             member.setup.shards = *random.pick(&scenario.plan.shards);
@@ -69,6 +72,9 @@ impl ReplicaSet {
                 Disk::Plain => {}
                 Disk::LosesPower => member.mount_layer(scenario.plan.seed)?,
                 Disk::Small => member.mount_volume(),
+            }
+            if scenario.has_names() {
+                member.resolver = Some(Resolver::create(&member.setup.dir, names)?);
             }
             set.members.push(member);
         }
@@ -88,7 +94,11 @@ impl ReplicaSet {
                 .network
                 .add_proxy(member.replication.address())
                 .map_err(|error| format!("cannot start a proxy: {error}"))?;
-            list.push(format!("{}={proxy}", member.name));
+            let host = match member.resolver {
+                Some(_) => host_name(member.name),
+                None => proxy.ip().to_string(),
+            };
+            list.push(format!("{}={host}:{}", member.name, proxy.port()));
         }
 
         for member in &mut self.members {
@@ -117,6 +127,18 @@ impl ReplicaSet {
     pub(super) fn slow_down(&self, conditions: Conditions) {
         let disk = self.disk.as_ref().expect("the run is slow");
         conditions.impose(self.network.link(), disk);
+    }
+
+    /// Returns the members that are not down.
+    pub(super) fn running(&self) -> Vec<usize> {
+        let members = 0..self.members.len();
+        Vec::from_iter(members.filter(|member| self.members[*member].is_running()))
+    }
+
+    /// Returns by how many the running members exceed a majority.
+    pub(super) fn spare_members(&self) -> usize {
+        let majority = self.members.len() / 2 + 1;
+        self.running().len().saturating_sub(majority)
     }
 
     /// Starts members without waiting for them.
@@ -148,7 +170,10 @@ impl ReplicaSet {
 
     /// Like [`ReplicaSet::find_leader`], but does not ask one member, which may be paused.
     pub(super) fn find_leader_except(&self, excepted: Option<usize>) -> Option<usize> {
-        let mut candidates = (0..self.members.len()).filter(|member| Some(*member) != excepted);
+        let mut candidates = self
+            .running()
+            .into_iter()
+            .filter(|member| Some(*member) != excepted);
         candidates.find(|member| {
             let status = self.members[*member].client.status();
             status.is_ok_and(|status| status.leading_term().is_some())
@@ -159,7 +184,7 @@ impl ReplicaSet {
         self.members.iter_mut().try_for_each(Member::check_running)
     }
 
-    /// Waits until any member may fail, and returns the leader.
+    /// Waits until all running members vote and have caught up, and returns the leader.
     pub(super) fn await_healthy(&mut self) -> Result<usize, String> {
         let first = self.await_health("a healthy set", |_| true)?;
 
@@ -167,6 +192,10 @@ impl ReplicaSet {
         // once it has applied what the others had.
         let has_caught_up = |health: Health| health.lowest_applied >= first.highest_applied;
         let health = self.await_health("all members to catch up", has_caught_up)?;
+
+        self.members
+            .iter()
+            .try_for_each(Member::check_not_diverged)?;
         Ok(health.leader)
     }
 
@@ -196,22 +225,28 @@ impl ReplicaSet {
         outcome.unwrap_or_else(|| Err(self.describe_timeout(what)))
     }
 
-    /// Returns `None` unless all members are ready, see all others vote, and name the same leader.
+    /// Returns `None` unless the running members are ready, see each other vote, and name the same
+    /// leader.
     fn health(&self) -> Option<Health> {
         let mut statuses = Vec::new();
         let mut applied = Vec::new();
-        for member in &self.members {
+        let running = self.running();
+        for &member in &running {
+            let member = &self.members[member];
             let status = member.client.status().ok()?;
-            if !status.is_healthy() || !member.client.is_ready() {
+            if !status.is_healthy(running.len()) || !member.client.is_ready() {
                 return None;
             }
             applied.push(status.applied()?);
             statuses.push(status);
         }
 
-        let is_agreed = |name: &&str| statuses.iter().all(|status| status.leader() == Some(*name));
+        let is_agreed = |member: &usize| {
+            let name = Some(NAMES[*member]);
+            statuses.iter().all(|status| status.leader() == name)
+        };
         Some(Health {
-            leader: NAMES.iter().position(is_agreed)?,
+            leader: running.into_iter().find(is_agreed)?,
             lowest_applied: *applied.iter().min()?,
             highest_applied: *applied.iter().max()?,
         })

@@ -34,18 +34,32 @@ impl Status {
             .is_some_and(|own| own["role"] == "catching-up")
     }
 
-    /// Returns whether all members vote, and the answering one suspects no damage.
-    pub(super) fn is_healthy(&self) -> bool {
+    pub(super) fn tolerated_failures(&self) -> Option<u64> {
+        self.0["tolerated_failures"].as_u64()
+    }
+
+    /// Returns whether exactly `running` members vote and count toward the tolerated failures, and
+    /// the answering one suspects no damage.
+    pub(super) fn is_healthy(&self, running: usize) -> bool {
         let is_suspect = self
             .list("alarms")
             .any(|alarm| alarm["code"] == "replica-damage");
-        let minority = self.list("members").count() / 2;
-        self.0["tolerated_failures"] == minority && !is_suspect
+        let voters = self
+            .list("members")
+            .filter(|member| member["role"] == "leader" || member["role"] == "follower");
+        let majority = self.list("members").count() / 2 + 1;
+
+        voters.count() == running
+            && self.0["tolerated_failures"] == running.saturating_sub(majority)
+            && !is_suspect
     }
 
     /// Returns the status in one line, for failure messages.
     pub(super) fn summary(&self) -> String {
-        let mut parts = vec![format!("term {}", self.0["term"])];
+        let mut parts = vec![
+            format!("term {}", self.0["term"]),
+            format!("tolerates {}", self.0["tolerated_failures"]),
+        ];
         for member in self.list("members") {
             let [name, role, applied] = ["name", "role", "applied"].map(|key| &member[key]);
             parts.push(format!("{name} {role} at {applied}"));
@@ -92,6 +106,7 @@ impl StatusClient {
         Ok(Status(serde_json::from_slice(&body).unwrap_or_default()))
     }
 
+    /// Returns whether the member says that it leads, or that it votes and has caught up.
     pub(super) fn is_ready(&self) -> bool {
         self.get("/readyz").is_ok()
     }

@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(25);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A leader that ends its tenure by itself may first release the messages that it has not sent.
 pub(super) const GRACEFUL: BrokerChange = BrokerChange::Exit(None);

@@ -80,6 +80,8 @@ pub(super) fn check_effects(total: &mut Figures) {
         "kills while a member caught up",
         "rounds of copying",
         "repairs",
+        "faults while a member was dead",
+        "tolerated failures checked",
     ];
     for counter in counters {
         if total.of(counter) == 0 {
