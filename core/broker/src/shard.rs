@@ -306,6 +306,9 @@ impl<S: Store> Shard<S> {
                     Lost::RelayStopping => "this member of the replica set is stopping",
                 };
                 if let Some(frontend) = connections.by_id(connection) {
+                    if how == Lost::RelayStopping {
+                        frontend.note_stopping_relay();
+                    }
                     if matches!(how, Lost::Suspended | Lost::RelayStopping) {
                         frontend.keep_messages(&mut owners.broker(), text);
                     }

@@ -1,7 +1,7 @@
 //! Chooses the servers that a client is told to fail over to.
 
 use packhorse_engine::io::Protocol;
-use packhorse_engine::options::{FailoverServer, NetworkOptions};
+use packhorse_engine::options::{FailoverServer, NetworkOptions, ReplicaSetOptions};
 use packhorse_session::links::Broker;
 use packhorse_session::session::Peer;
 
@@ -27,21 +27,40 @@ pub(crate) fn servers_for<'a>(
     })
 }
 
-pub(crate) fn is_reachable(server: &FailoverServer, peer: &Peer) -> bool {
+fn is_reachable(server: &FailoverServer, peer: &Peer) -> bool {
     server.is_advertised || is_in_scope(&server.address.host, &peer.address)
 }
 
 /// Returns whether the servers may be announced to a client that has dialed `hostname`.
 ///
 /// Qpid JMS and activemq-client replace the hosts of their URL with the list. So the list must be complete, and the client
-/// must be known to reach it: one that has dialed a balancer or a mapped port keeps its URL.
-pub(crate) fn may_announce(network: &NetworkOptions, hostname: Option<&str>) -> bool {
+/// must be known to reach it: one that has dialed a balancer keeps its URL.
+pub(crate) fn may_announce(network: &NetworkOptions, peer: &str, hostname: Option<&str>) -> bool {
     let servers = &network.failover_servers;
-    let is_dialed =
-        |server: &FailoverServer| hostname.is_none_or(|name| is_host(name, &server.address.host));
+    let is_complete = |set: ReplicaSetOptions| set.has_all_servers && set.core_failover;
+    if !network.replica_set.is_none_or(is_complete) {
+        return false;
+    }
+    let Some(hostname) = hostname else {
+        return true;
+    };
 
-    network.replica_set.is_none_or(|set| set.has_all_servers)
-        && (servers.iter().all(|server| server.is_advertised) || servers.iter().any(is_dialed))
+    // A client in another container cannot use the ports that are published on its host's loopback.
+    let has_dialed_loopback = is_host(hostname, "localhost");
+    let is_local = |server: &FailoverServer| is_loopback(&server.address.host);
+    if !has_dialed_loopback && servers.iter().any(is_local) {
+        return false;
+    }
+    if servers.iter().all(|server| server.is_advertised) {
+        return true;
+    }
+
+    // A proxy on the member's own machine may end TLS.
+    let is_proxied = !has_dialed_loopback && is_local_client(peer);
+    !is_proxied
+        && servers
+            .iter()
+            .any(|server| is_host(hostname, &server.address.host))
 }
 
 /// Some clients put the port into `hostname`, or brackets around an IPv6 address.
@@ -59,16 +78,21 @@ fn is_loopback(host: &str) -> bool {
 
 /// Returns false for a loopback host and a remote client, which would dial its own machine.
 pub(crate) fn is_in_scope(host: &str, client: &str) -> bool {
-    let is_client_local = ["127.", "[::1]", "[::ffff:127."]
+    is_local_client(client) || !is_loopback(host)
+}
+
+fn is_local_client(address: &str) -> bool {
+    ["127.", "[::1]", "[::ffff:127."]
         .iter()
-        .any(|prefix| client.starts_with(prefix));
-    is_client_local || !is_loopback(host)
+        .any(|prefix| address.starts_with(prefix))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use packhorse_engine::options::{HostPort, ReplicaSetOptions};
+    use packhorse_engine::options::HostPort;
+
+    const REMOTE: &str = "192.0.2.1:40000";
 
     fn replica_set(is_advertised: bool, has_all_servers: bool) -> NetworkOptions {
         let server = |host| FailoverServer {
@@ -89,18 +113,41 @@ mod tests {
     fn a_list_replaces_only_a_url_that_names_a_member() {
         let network = replica_set(false, true);
         for hostname in ["A.example.com", "a.example.com:5672", "[2001:db8::1]"] {
-            assert!(may_announce(&network, Some(hostname)), "{hostname}");
+            assert!(may_announce(&network, REMOTE, Some(hostname)), "{hostname}");
         }
         for hostname in ["balancer.example.com", "localhost", ""] {
-            assert!(!may_announce(&network, Some(hostname)), "{hostname}");
+            assert!(
+                !may_announce(&network, REMOTE, Some(hostname)),
+                "{hostname}"
+            );
         }
     }
 
     #[test]
+    fn a_client_behind_a_local_proxy_or_in_another_container_keeps_its_url() {
+        let mut network = replica_set(false, true);
+        assert!(!may_announce(
+            &network,
+            "127.0.0.1:40000",
+            Some("a.example.com")
+        ));
+
+        network.failover_servers =
+            vec![FailoverServer::new(HostPort::new("127.0.0.1", 5673), false)];
+        assert!(may_announce(&network, REMOTE, Some("localhost")));
+        assert!(!may_announce(&network, REMOTE, Some("a")));
+    }
+
+    #[test]
     fn an_advertised_list_goes_to_every_client_once_it_is_complete() {
-        assert!(may_announce(&replica_set(true, true), Some("localhost")));
+        assert!(may_announce(
+            &replica_set(true, true),
+            REMOTE,
+            Some("localhost")
+        ));
         assert!(!may_announce(
             &replica_set(true, false),
+            REMOTE,
             Some("a.example.com")
         ));
     }

@@ -56,6 +56,8 @@ pub struct Peer {
     pub address: Arc<str>,
     /// See [`Security::relayed_by`].
     pub relayed_by: Option<Arc<str>>,
+    /// That member is shutting down, so the client should return through another.
+    pub is_relay_stopping: bool,
     /// The user whose permissions apply.
     pub user: Principal,
     /// The name under which operators and transactions know the client. The front end sets it.
@@ -264,6 +266,7 @@ impl Session {
                 has_reconnected: false,
                 is_lost: false,
                 relayed_by: None,
+                is_relay_stopping: false,
                 pause: None,
             },
             txns: TxnWork::default(),

@@ -16,7 +16,7 @@ const PER_TURN: usize = 64;
 /// Pause after the system had no descriptor or memory for a connection.
 const BACK_OFF_US: u64 = 100_000;
 /// Pause while connections without a login are about to be evicted.
-const CROWDED_PAUSE_US: u64 = 5_000;
+pub(crate) const CROWDED_PAUSE_US: u64 = 5_000;
 /// Minimum interval between warnings of one kind.
 const WARNING_INTERVAL_US: u64 = 1_000_000;
 

@@ -4,7 +4,7 @@
 //! Shards therefore do no public-key cryptography. A burst of connections waits in the listeners'
 //! backlogs.
 
-use crate::accept::{Acceptor, Incoming, LogThrottle};
+use crate::accept::{Acceptor, CROWDED_PAUSE_US, Incoming, LogThrottle};
 use crate::admission::{Admission, Distributor, GRACE_US, RECHECK_US};
 use crate::handshake::{Handshake, Layers};
 use crate::reactor::{CONNECTION_TOKENS, WAKER};
@@ -13,7 +13,7 @@ use crate::{Host, Listener, Mailbox, Pipe, Post};
 use mio::{Events, Poll, Token};
 use packhorse_broker::{Endpoint, Greeting};
 use packhorse_tls::Pending;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -138,9 +138,14 @@ impl<H: Host> Worker<H> {
     fn run(mut self, mut acceptor: Acceptor) {
         let mut events = Events::with_capacity(1024);
         let mut posts = Vec::new();
+        // Like a listener's backlog. The relays limit its length.
+        let mut relayed = VecDeque::new();
         let host = Arc::clone(&self.host);
         loop {
-            let deadlines = [self.expire(), acceptor.next_deadline()];
+            let recheck = relayed
+                .front()
+                .map(|_| host.now().mono_us + CROWDED_PAUSE_US);
+            let deadlines = [self.expire(), acceptor.next_deadline(), recheck];
             let due = deadlines.into_iter().flatten().min();
             let timeout = if self.mailbox.try_sleep() {
                 due.map(|due| Duration::from_micros(due.saturating_sub(host.now().mono_us)))
@@ -166,11 +171,15 @@ impl<H: Host> Worker<H> {
             self.mailbox.take(&mut posts);
             for post in posts.drain(..) {
                 match post {
-                    Post::Relayed(relayed) => self.begin_relayed(*relayed),
+                    Post::Relayed(client) => relayed.push_back(client),
                     Post::Ready(id) => self.advance(id as usize, Transport::on_pipe_ready),
                     Post::Stop => return,
                     _ => unreachable!("the other posts are for shards"),
                 }
+            }
+
+            while let Some(client) = relayed.pop_front_if(|_| !self.distributor.is_crowded()) {
+                self.begin_relayed(*client);
             }
 
             acceptor.follow_host(host.now(), &*host, self.poll.registry());

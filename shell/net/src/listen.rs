@@ -69,14 +69,9 @@ impl Bound {
         Ok(self.socket.try_clone()?.into())
     }
 
-    /// Has new connections refused after [`Bound::lend`], or lets them in again. Refusing needs Linux.
-    pub fn refuse(&self, is_refusing: bool) -> io::Result<()> {
-        if !is_refusing {
-            return self.socket.listen(BACKLOG);
-        }
-
+    /// Has new connections refused after [`Bound::lend`], until it listens again. That needs Linux.
+    pub fn refuse(&self) {
         let _ = self.socket.shutdown(std::net::Shutdown::Read);
-        Ok(())
     }
 
     /// Starts listening, and returns a blocking listener.

@@ -11,7 +11,7 @@ use crate::disk::{Name, is_zeros};
 use crate::divergence::{self, LeaderLog};
 use crate::local::Local;
 use crate::machine::decode_manifest;
-use crate::mirror::{Copying, FileEntry, Files, Manifest, Mirror};
+use crate::mirror::{Copying, FileEntry, Files, Manifest, Mirror, Term};
 use crate::restore::halve;
 use crate::transport::client::Caller;
 use crate::transport::connection::unexpected;
@@ -189,7 +189,11 @@ pub(crate) async fn install(
             let leader = &leader.name;
             tracing::warn!("cannot copy the journal from member {leader}: {error}; trying again");
         })?;
-        storage.mirror.history().adopt(terms);
+        let adopt = move |mirror: &Mirror| {
+            mirror.history.adopt(terms);
+            Ok(())
+        };
+        with_mirror(local, adopt).await?;
     }
 
     let response = raft.install_full_snapshot(vote, snapshot).await;
@@ -244,7 +248,7 @@ pub(crate) fn describe(local: &Local) -> Description {
     let manifest = mirror.with(Manifest::to_bytes);
     Description {
         manifest,
-        terms: mirror.history().terms().to_vec(),
+        terms: mirror.history.terms(),
     }
 }
 
@@ -260,31 +264,61 @@ async fn fetch_description(local: &Local, source: &mut Caller) -> io::Result<Opt
     }
 }
 
+/// Returns a leader's history, at least back to what this member has committed.
+pub(crate) async fn leader_terms(local: &Local, leader: &Status) -> io::Result<Vec<Term>> {
+    let details = leader.details.as_ref();
+    let latest = details.map_or_else(Vec::new, |details| details.terms.clone());
+    let committed = local.storage().last_committed();
+    let has_gap = committed.zip(latest.first());
+    if !has_gap.is_some_and(|(committed, oldest)| oldest.is_after(committed)) {
+        return Ok(latest);
+    }
+
+    let mut source = connect_to_leader(local, leader).await?;
+    let description = fetch_description(local, &mut source).await?;
+    Ok(description.map_or(latest, |description| description.terms))
+}
+
 /// Lets a follower whose disk is full go on, once the leader's files would fit. The entries that
 /// unlink a consumed backlog come after those that write it, so the follower skips those writes.
-pub(crate) async fn skip_obsolete_files(local: &Local, leader: &str) -> io::Result<()> {
+///
+/// The leader need not serve yet, because it may need this follower for its first commit.
+pub(crate) async fn skip_obsolete_files(local: &Local) -> io::Result<()> {
+    let storage = local.storage();
+    let vote = storage.log.with(|state| state.vote);
+    let Some(leader) = vote
+        .filter(|vote| vote.committed)
+        .map(|vote| vote.leader_id)
+    else {
+        return Ok(());
+    };
+    let mut others = local.peers.in_set(storage.identity.set_id).into_iter();
+    let Some(other) = others.find(|other| other.standing.replica() == leader.node_id) else {
+        return Ok(());
+    };
+
     let _copying = local.copying.lock().await;
-    let connected = Caller::connect(local, leader).await;
+    let connected = Caller::connect(local, &other.name).await;
     let mut source = connected.map_err(io::Error::other)?;
     let Some(description) = fetch_description(local, &mut source).await? else {
         return Ok(());
     };
 
-    let mirror = &local.storage().mirror;
+    // The reserve is used up, and is refilled only afterwards.
+    let mirror = &storage.mirror;
     let target = decode_manifest(description.manifest)?;
-    let fits = mirror.capacity_bytes() > Some(target.disk_bytes());
+    let fits = mirror.capacity_with_reserve() > Some(target.disk_bytes());
     let newer = target.meta.last_log_id;
     let Some(last) = newer.filter(|last| fits && Some(last.index) > mirror.applied()) else {
         return Ok(());
     };
 
-    // The check below lets a deposed leader pass, whose files must not count here.
-    let vote = local.storage().log.with(|state| state.vote);
-    if vote.is_none_or(|vote| vote.leader_id != last.leader_id) {
+    // The check lets a deposed leader pass, whose files must not count here.
+    if storage.log.with(|state| state.vote) != vote {
         return Ok(());
     }
     let log = LeaderLog {
-        leader: last.leader_id,
+        leader,
         entries: &[last],
         terms: &description.terms,
     };

@@ -52,7 +52,7 @@ fn is_contradicted(storage: &Storage, other: &LeaderLog<'_>) -> bool {
     let mut entries = other.entries.iter();
     entries.any(|entry| storage.log.is_contradicted_by(*entry, committed))
         || other.terms.iter().any(|term| term.excludes(committed))
-        || storage.mirror.history().is_repeated_by(other.terms)
+        || storage.mirror.history.is_repeated_by(other.terms)
 }
 
 /// Moves the files of a stopped member to a new directory, which it returns.

@@ -343,7 +343,7 @@ impl Local {
         }
     }
 
-    fn watermark_bytes(&self, volume: Volume) -> u64 {
+    pub(crate) fn watermark_bytes(&self, volume: Volume) -> u64 {
         let options = &self.options;
         packhorse_journal::watermark_bytes(options.segment_bytes, volume, options.min_free_bytes)
     }
@@ -385,10 +385,7 @@ impl Local {
         if let Some(storage) = self.storage.get() {
             details.last_entry = storage.log.with(|state| state.last);
             details.used_bytes = storage.mirror.used_bytes();
-
-            let history = storage.mirror.history();
-            let latest = history.terms().rchunks(GREETING_TERMS).next();
-            details.terms = latest.unwrap_or_default().to_vec();
+            details.terms = storage.mirror.history.latest(GREETING_TERMS);
         }
         details
     }

@@ -40,7 +40,7 @@ impl StateMachine {
             .name("replica-mirror".into())
             .spawn(move || {
                 for Batch { entries, done } in received {
-                    mirror.history().record(&entries);
+                    mirror.history.record(&entries);
 
                     let mut entries = entries.into_iter();
                     // Raft may have stopped meanwhile.

@@ -367,8 +367,8 @@ impl Member {
     /// # Errors
     /// No member leads within a few seconds, or it refuses.
     pub async fn open_relay(&self, scheme: &str, origin: Origin) -> io::Result<Box<dyn Stream>> {
-        let (stream, _) = relay::open(&self.local, scheme, origin).await?;
-        Ok(stream)
+        let (leader, _) = relay::open(&self.local, scheme, origin).await?;
+        Ok(leader.stream)
     }
 
     /// Notes that the journal has found damage. The member compares its files with the others, and

@@ -27,14 +27,14 @@ use packhorse_consensus::codec::Codec;
 use packhorse_consensus::types::{Entry, EntryId, Snapshot, StoredMembership};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard};
+use std::sync::{Arc, Condvar, Mutex};
 
 /// The value of `complete_at` while it is not known.
 const UNKNOWN: u64 = u64::MAX;
 
 pub(crate) struct Mirror {
     files: Files,
-    history: Mutex<History>,
+    pub(crate) history: History,
     pub(crate) reserve: Reserve,
     state: Mutex<State>,
     /// Notified after each entry.
@@ -76,6 +76,8 @@ struct State {
 /// The files that a later committed manifest has unlinked.
 #[derive(Clone, Default)]
 struct Obsolete {
+    /// The index of that manifest.
+    unlinked_at: Option<u64>,
     next_file: u64,
     kept: BTreeSet<u64>,
 }
@@ -135,7 +137,6 @@ impl State {
 /// What a checkpoint would store and free.
 pub(crate) struct Backlog {
     pub(crate) entry_bytes: u64,
-    pub(crate) unlinked_bytes: u64,
     pub(crate) has_unlinked: bool,
 }
 
@@ -167,7 +168,7 @@ impl Mirror {
         state.set_manifest(stored.manifest.clone());
 
         let mirror = Mirror {
-            history: Mutex::new(History::open(Arc::clone(&disk))),
+            history: History::open(Arc::clone(&disk)),
             reserve: Reserve::new(Arc::clone(&disk)),
             files: Files::new(disk),
             state: Mutex::new(state),
@@ -224,10 +225,6 @@ impl Mirror {
 
     pub(crate) fn files(&self) -> &Files {
         &self.files
-    }
-
-    pub(crate) fn history(&self) -> MutexGuard<'_, History> {
-        lock(&self.history)
     }
 
     pub(crate) fn disk(&self) -> &dyn Disk {
@@ -289,16 +286,30 @@ impl Mirror {
     /// Returns how much space the journal's files could have on this disk, if that is known. It does
     /// not depend on how far the mirror has come.
     pub(crate) fn capacity_bytes(&self) -> Option<u64> {
-        let free_bytes = self.disk().volume()?.free_bytes;
-        let bytes = free_bytes + self.used_bytes() + self.backlog().unlinked_bytes;
+        let bytes = self.capacity_with_reserve()?;
         Some(bytes.saturating_sub(self.reserve.deficit_bytes()))
+    }
+
+    /// Like [`Mirror::capacity_bytes`], but includes what the reserve has given up.
+    pub(crate) fn capacity_with_reserve(&self) -> Option<u64> {
+        let free_bytes = self.disk().volume()?.free_bytes;
+        let state = lock(&self.state);
+        let is_obsolete = |file: &&FileEntry| state.obsolete.contains(file.number);
+        let unlinked = state.unlinked.iter().filter(|file| !is_obsolete(file));
+        let mut taken = state.used_bytes + unlinked.map(|file| file.disk_bytes()).sum::<u64>();
+
+        // Until their entries unlink them, the manifest lists the obsolete files, which take no space.
+        if state.manifest.applied() < state.obsolete.unlinked_at {
+            let obsolete = state.by_number.values().filter(is_obsolete);
+            taken -= obsolete.map(|file| file.disk_bytes()).sum::<u64>();
+        }
+        Some(free_bytes + taken)
     }
 
     pub(crate) fn backlog(&self) -> Backlog {
         let state = lock(&self.state);
         Backlog {
             entry_bytes: state.new_bytes,
-            unlinked_bytes: state.unlinked.iter().map(|file| file.disk_bytes()).sum(),
             has_unlinked: !state.unlinked.is_empty(),
         }
     }
@@ -456,6 +467,7 @@ impl Mirror {
         self.checkpoint()?;
 
         let obsolete = Obsolete {
+            unlinked_at: target.applied(),
             next_file: target.next_file,
             kept: target.files.values().map(|file| file.number).collect(),
         };

@@ -164,7 +164,7 @@ impl Storage {
     /// Returns the last entry that this member has and knows to be committed.
     pub(crate) fn last_committed(&self) -> Option<EntryId> {
         let applied = self.mirror.with(|manifest| manifest.meta.last_log_id);
-        let recorded = self.mirror.history().last();
+        let recorded = self.mirror.history.last();
         self.log.last_committed([applied, recorded])
     }
 

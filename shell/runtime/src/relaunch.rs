@@ -52,9 +52,6 @@ impl Relaunch {
     /// Returns `own` with the values that the previous process has passed on.
     pub(crate) fn inherit(&self, own: &Effective) -> Result<Effective, Mistake> {
         let mut effective = own.clone();
-        if let Some(values) = in_force::take_inherited_values() {
-            effective.restore(values);
-        }
         for (name, value) in &self.inherited {
             effective.inherit(name, value)?;
         }

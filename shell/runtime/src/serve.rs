@@ -43,7 +43,15 @@ enum Notice {
 /// This takes over the process: it installs signal handlers and a panic hook that aborts (exit code
 /// 134) unless only a request has failed. The caller should exit afterwards, because a forced stop
 /// leaves threads behind.
-pub fn serve(config: ServeConfig) -> ExitReason {
+pub fn serve(mut config: ServeConfig) -> ExitReason {
+    if let Some(values) = in_force::take_inherited_values() {
+        config.effective.restore(values);
+        config = match ServeConfig::new(config.effective) {
+            Ok(config) => config,
+            Err(mistake) => return mistake.into(),
+        };
+    }
+
     match postgres::database(&config.effective) {
         Ok(Some(database)) => postgres::serve(config, database),
         Ok(None) if replica::is_configured(&config.effective) => replica::serve(config),

@@ -220,7 +220,7 @@ pub const SETTINGS: &[Setting] = settings! {
     "cluster.rejoin", Kind::Text, text(""), "Lets a restored node rejoin from another machine or address; the alarm `restored` shows the value";
     "cluster.redistribute", Kind::Flag, Value::Flag(true), "Send messages to consumers on other nodes";
     "cluster.redistribution_delay_ms", Kind::Millis(0, DAY_MS), Value::Number(100), "How long a queue keeps its messages after its last local consumer has left";
-    "cluster.core_failover", Kind::Flag, Value::Flag(true), "Tell Artemis Core clients the addresses of the other nodes; turn it off behind a balancer that ends TLS";
+    "cluster.core_failover", Kind::Flag, Value::Flag(true), "Tell Artemis Core clients the addresses of the other nodes, and any client those of a replica set's members; turn it off behind a balancer that ends TLS";
     "cluster.time_scale", Kind::Count(1, 10), Value::Number(1), "Factor for election timeouts, leases and the waits that depend on them; a change needs a restart";
     "cluster.silent_node_grace_ms", Kind::Millis(0, DAY_MS), Value::Number(60_000), "How long exclusive, auto-delete and expiring queues wait for a node that has fallen silent and may have their consumers";
     "lanes.return_delay_ms", Kind::Millis(0, DAY_MS), Value::Number(LaneOptions::default().return_delay_ms), "Time without a local consumer before messages may return to a broker that they came from";

@@ -75,6 +75,10 @@ impl AnyFrontend {
         owes_confirms && !self.session().peer.is_lost
     }
 
+    pub(crate) fn note_stopping_relay(&mut self) {
+        self.session_mut().peer.is_relay_stopping = true;
+    }
+
     /// See [`Session::stop_input`].
     pub(crate) fn stop_input(&mut self) -> bool {
         self.session_mut().stop_input()

@@ -408,7 +408,7 @@ pub struct NetworkOptions {
 pub struct ReplicaSetOptions {
     /// No member is missing from [`NetworkOptions::failover_servers`].
     pub has_all_servers: bool,
-    /// See [`Cluster::core_failover`].
+    /// Like [`Cluster::core_failover`], but for all protocols.
     pub core_failover: bool,
 }
 

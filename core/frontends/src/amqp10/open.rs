@@ -41,7 +41,11 @@ impl Connection {
             .filter(|(name, _)| !name.starts_with("packhorse:"))
             .collect();
 
-        if !crate::failover::may_announce(broker.env().network, open.hostname) {
+        if !crate::failover::may_announce(
+            broker.env().network,
+            &self.session.peer.address,
+            open.hostname,
+        ) {
             self.listener.failover_tls = None;
         }
 

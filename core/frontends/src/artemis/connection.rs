@@ -539,6 +539,9 @@ impl Frontend for Connection {
                 };
                 return shared.write(PING_CHANNEL, &packet);
             }
+            Notice::Revoked(_) if shared.session.peer.is_relay_stopping => {
+                return self.shut(broker, CloseReason::Dismissed);
+            }
             Notice::Revoked(error) | Notice::ClientIdUnavailable(error) => {
                 return self.fail(broker, CloseReason::Stolen, &error.text);
             }

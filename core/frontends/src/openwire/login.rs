@@ -7,7 +7,7 @@ use super::connection::Phase;
 use super::replies::Expects;
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::io::Level;
-use packhorse_engine::mail::Exclusivity;
+use packhorse_engine::mail::{CloseReason, Exclusivity};
 use packhorse_openwire::{Command, ConnectionInfo, Text};
 use packhorse_session::links::{Broker, XaMode};
 use packhorse_session::session::{Credentials, LoginStep, Notice, Peer, clip};
@@ -140,6 +140,11 @@ impl Connection {
             (Notice::Login(step), _) => self.advance_login(broker, step),
             (Notice::LoginTimeout, _) => {
                 self.on_lost(broker, "the peer sent no OpenWire WireFormatInfo in time")
+            }
+            // An error would end a `failover:` connection for good.
+            (Notice::Revoked(_), Phase::Open) if self.session.peer.is_relay_stopping => {
+                self.output.send(Command::ShutdownInfo);
+                self.begin_close(broker, CloseReason::Dismissed);
             }
             (Notice::Revoked(error), Phase::Open) => self.fail(broker, &error),
 

@@ -1,28 +1,30 @@
 //! Tells a `failover:` client where it can connect.
 
 use super::connection::Connection;
-use crate::failover::{dialed_member, is_reachable, may_announce};
+use crate::failover::{dialed_member, may_announce};
 use packhorse_engine::io::Protocol;
+use packhorse_engine::options::FailoverServer;
 use packhorse_openwire::ConnectionControl;
 use packhorse_session::links::Broker;
 
 impl Connection {
     /// The client replaces the hosts of its URL with the list, and forgets their options. So the list
-    /// has every member and repeats the inactivity limit, and a TLS client gets none.
+    /// has every member and repeats the inactivity limit. It is sent only if an operator has advertised
+    /// the members, and never to a TLS client.
     pub(super) fn announce_servers(&mut self, broker: &Broker<'_>) {
         let network = broker.env().network;
         let client = &self.client;
+        let peer = &self.session.peer;
         let is_wanted = client.resends && !client.is_broker && !self.session.is_encrypted();
-        if !is_wanted || !may_announce(network, Some(&client.dialed_host)) {
+        if !is_wanted || !may_announce(network, &peer.address, Some(&client.dialed_host)) {
             return;
         }
 
-        let peer = &self.session.peer;
         let all = &network.failover_servers;
-        let mut servers =
-            Vec::from_iter(all.iter().filter(|server| {
-                server.protocol == Protocol::OpenWire && is_reachable(server, peer)
-            }));
+        let is_usable = |server: &&FailoverServer| {
+            server.protocol == Protocol::OpenWire && server.is_advertised
+        };
+        let mut servers = Vec::from_iter(all.iter().filter(is_usable));
         let is_listed = |member: &Option<String>| servers.iter().any(|one| one.member == *member);
         if servers.is_empty() || !all.iter().all(|server| is_listed(&server.member)) {
             return;

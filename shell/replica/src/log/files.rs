@@ -114,6 +114,7 @@ impl LogFiles {
             is_damaged,
             has_lost_state,
             has_lost_entries,
+            ..
         } = recovery::recover(&*disk, &slots, checkpoint)?;
 
         let watermark = current.map(|(header, end)| Watermark {

@@ -31,6 +31,8 @@ pub(super) struct Found {
     pub(super) has_lost_state: bool,
     /// Flushed entries after the checkpoint are lost. The entries are those before the loss.
     pub(super) has_lost_entries: bool,
+    /// Damaged frames have come since the last entry that was collected.
+    follows_damage: bool,
 }
 
 /// The content of one file.
@@ -167,6 +169,7 @@ impl Found {
         self.entries.clear();
         self.used.clear();
         self.has_lost_entries = false;
+        self.follows_damage = false;
 
         for file in files {
             let mut used = UsedFile {
@@ -189,6 +192,7 @@ impl Found {
     fn collect(&mut self, item: &Item) {
         let Item::Record(record, location) = item else {
             self.has_lost_entries = true;
+            self.follows_damage = true;
             return;
         };
 
@@ -196,10 +200,13 @@ impl Found {
             Record::State(state) => {
                 self.truncate_after(index(state.last));
                 self.has_lost_entries = !self.reaches(state.last);
+                self.follows_damage = self.has_lost_entries;
             }
             Record::Entry(entry) => self.collect_entry(entry.log_id, *location),
             Record::Truncate(last) => self.truncate_after(index(*last)),
-            Record::Committed(last) if self.reaches(*last) => self.has_lost_entries = false,
+            Record::Committed(last) if self.follows_damage => {
+                self.has_lost_entries = !self.reaches(*last)
+            }
             _ => {}
         }
     }
@@ -209,6 +216,7 @@ impl Found {
         if entry.index <= first_index {
             self.entries.clear();
             self.has_lost_entries = false;
+            self.follows_damage = false;
         }
         if entry.index < first_index {
             return;
@@ -217,13 +225,14 @@ impl Found {
         // Damaged frames may have replaced the last entries with those of a later leader.
         let last = self.last();
         let leader = last.map(|last| last.leader_id);
-        let has_fitting_leader = if self.has_lost_entries {
+        let has_fitting_leader = if self.follows_damage {
             leader == Some(entry.leader_id)
         } else {
             leader <= Some(entry.leader_id)
         };
 
         self.has_lost_entries = entry.index != last.next_index() || !has_fitting_leader;
+        self.follows_damage = self.has_lost_entries;
         if !self.has_lost_entries {
             self.entries.push_back((entry, location));
         }

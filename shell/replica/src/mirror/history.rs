@@ -7,13 +7,14 @@
 //! Nothing else depends on it: a missing or damaged part only proves less.
 
 use crate::disk::{Disk, Name};
+use crate::lock;
 use bytes::Bytes;
 use openraft::EntryPayload;
 use packhorse_consensus::codec::Codec;
 use packhorse_consensus::struct_codec;
 use packhorse_consensus::types::{Entry, EntryId, LeaderId};
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard};
 
 const MAX_TERMS: usize = 1024;
 const SLOT_BYTES: usize = 64;
@@ -42,6 +43,10 @@ impl Term {
     pub(crate) fn excludes(&self, entry: EntryId) -> bool {
         (self.leader > entry.leader_id && self.first <= entry.index)
             || (self.leader < entry.leader_id && self.last >= entry.index)
+    }
+
+    pub(crate) fn is_after(&self, entry: EntryId) -> bool {
+        self.leader > entry.leader_id
     }
 
     fn is_repeated_by(&self, other: &Term) -> bool {
@@ -73,10 +78,10 @@ fn fingerprint(entry: &Entry) -> Option<u32> {
 
 pub(crate) struct History {
     disk: Arc<dyn Disk>,
-    /// Oldest first.
-    terms: Vec<Term>,
-    /// The file has each term in the slot of its position.
-    is_laid_out: bool,
+    /// Oldest first. Heartbeats read it, so it is not held during a write.
+    terms: Mutex<Vec<Term>>,
+    /// Whether the file has each term in the slot of its position. Held throughout a change.
+    is_laid_out: Mutex<bool>,
 }
 
 impl History {
@@ -89,94 +94,99 @@ impl History {
         terms.sort_by_key(|term| term.first);
         History {
             disk,
-            terms,
-            is_laid_out: false,
+            terms: Mutex::new(terms),
+            is_laid_out: Mutex::new(false),
         }
     }
 
-    pub(crate) fn terms(&self) -> &[Term] {
-        &self.terms
+    pub(crate) fn terms(&self) -> Vec<Term> {
+        self.latest(MAX_TERMS)
+    }
+
+    pub(crate) fn latest(&self, count: usize) -> Vec<Term> {
+        let terms = lock(&self.terms);
+        terms[terms.len().saturating_sub(count)..].to_vec()
     }
 
     pub(crate) fn last(&self) -> Option<EntryId> {
-        let term = self.terms.last()?;
+        let term = *lock(&self.terms).last()?;
         Some(EntryId::new(term.leader, term.last))
     }
 
     /// Returns whether another member has seen a leader win one of these terms a second time.
     pub(crate) fn is_repeated_by(&self, others: &[Term]) -> bool {
-        let is_repeated = |own: &Term| others.iter().any(|other| own.is_repeated_by(other));
-        self.terms.iter().any(is_repeated)
+        let terms = lock(&self.terms);
+        let repeats = |other: &Term| terms.iter().any(|own| own.is_repeated_by(other));
+        others.iter().any(repeats)
     }
 
     /// Notes committed entries. The write is not flushed, so it survives a kill but not a power cut.
-    pub(crate) fn record(&mut self, entries: &[Entry]) {
-        let first_changed = self.terms.len().saturating_sub(1);
+    pub(crate) fn record(&self, entries: &[Entry]) {
+        let mut is_laid_out = lock(&self.is_laid_out);
+        let mut terms = lock(&self.terms);
+        let first_changed = terms.len().saturating_sub(1);
+
         for entry in entries {
-            self.add(entry);
-        }
-        self.store(first_changed);
-    }
-
-    fn add(&mut self, entry: &Entry) {
-        let id = entry.log_id;
-        while self.terms.pop_if(|term| term.excludes(id)).is_some() {
-            self.is_laid_out = false;
-        }
-
-        match self.terms.last_mut() {
-            Some(term) if term.leader == id.leader_id => {
-                term.last = term.last.max(id.index);
-                term.fingerprint = term.fingerprint.or_else(|| fingerprint(entry));
+            while terms.pop_if(|term| term.excludes(entry.log_id)).is_some() {
+                *is_laid_out = false;
             }
-            // A start applies entries again.
-            Some(term) if term.leader > id.leader_id => {}
-            _ => self.terms.push(Term {
-                leader: id.leader_id,
-                first: id.index,
-                last: id.index,
-                fingerprint: fingerprint(entry),
-            }),
+            add(&mut terms, entry);
         }
+
+        let written = if *is_laid_out && terms.len() <= MAX_TERMS {
+            let changed = slots(&terms[first_changed..]);
+            drop(terms);
+            let offset = (first_changed * SLOT_BYTES) as u64;
+            self.disk.write(Name::History, offset, &changed)
+        } else {
+            self.write_all(terms)
+        };
+        *is_laid_out = written.is_ok();
     }
 
     /// Takes the history of the member whose files this one copies.
-    pub(crate) fn adopt(&mut self, terms: Vec<Term>) {
-        let Some(oldest) = terms.first() else { return };
-        self.terms.retain(|term| term.leader < oldest.leader);
-        self.terms.extend(terms);
+    pub(crate) fn adopt(&self, others: Vec<Term>) {
+        let Some(oldest) = others.first() else { return };
+        let mut is_laid_out = lock(&self.is_laid_out);
+        let mut terms = lock(&self.terms);
 
-        self.is_laid_out = false;
-        self.store(0);
+        terms.retain(|term| term.leader < oldest.leader);
+        terms.extend(others);
+        *is_laid_out = self.write_all(terms).is_ok();
     }
 
-    fn store(&mut self, first_changed: usize) {
-        if self.terms.len() > MAX_TERMS {
-            self.terms.drain(..self.terms.len() - MAX_TERMS);
-            self.is_laid_out = false;
-        }
+    fn write_all(&self, mut terms: MutexGuard<'_, Vec<Term>>) -> io::Result<()> {
+        let excess = terms.len().saturating_sub(MAX_TERMS);
+        terms.drain(..excess);
+        let mut content = slots(&terms);
+        drop(terms);
 
-        let written = if self.is_laid_out {
-            let offset = (first_changed * SLOT_BYTES) as u64;
-            self.disk
-                .write(Name::History, offset, &self.slots(first_changed))
-        } else {
-            self.write_all()
-        };
-        self.is_laid_out = written.is_ok();
-    }
-
-    fn slots(&self, first: usize) -> Vec<u8> {
-        let terms = self.terms[first..].iter();
-        terms.flat_map(|term| term.to_slot()).collect()
-    }
-
-    fn write_all(&self) -> io::Result<()> {
-        let mut content = self.slots(0);
         content.resize(FILE_BYTES, 0);
         self.disk.allocate(Name::History, FILE_BYTES as u64)?;
         self.disk.write(Name::History, 0, &content)
     }
+}
+
+fn add(terms: &mut Vec<Term>, entry: &Entry) {
+    let id = entry.log_id;
+    match terms.last_mut() {
+        Some(term) if term.leader == id.leader_id => {
+            term.last = term.last.max(id.index);
+            term.fingerprint = term.fingerprint.or_else(|| fingerprint(entry));
+        }
+        // A start applies entries again.
+        Some(term) if term.leader > id.leader_id => {}
+        _ => terms.push(Term {
+            leader: id.leader_id,
+            first: id.index,
+            last: id.index,
+            fingerprint: fingerprint(entry),
+        }),
+    }
+}
+
+fn slots(terms: &[Term]) -> Vec<u8> {
+    terms.iter().flat_map(|term| term.to_slot()).collect()
 }
 
 #[cfg(test)]
@@ -191,7 +201,7 @@ mod tests {
             number: 0,
             changes: vec![Change::Unlink(Path(salt.into()))],
         };
-        let mut history = History::open(disk.clone());
+        let history = History::open(disk.clone());
         for (term, index) in terms.iter().zip(1..) {
             history.record(&[entry(*term, index, &proposal)]);
         }
@@ -219,18 +229,18 @@ mod tests {
         let [own, same, other] =
             ["one", "one", "two"].map(|salt| history_of(&Arc::default(), &[1, 2], salt));
 
-        assert!(!own.is_repeated_by(same.terms()));
-        assert!(own.is_repeated_by(other.terms()));
+        assert!(!own.is_repeated_by(&same.terms()));
+        assert!(own.is_repeated_by(&other.terms()));
     }
 
     #[test]
     fn a_replay_changes_nothing_and_damage_costs_one_term() {
         let disk = Arc::default();
-        let first = history_of(&disk, &[1, 2, 2], "").terms;
-        assert_eq!(history_of(&disk, &[1, 2], "").terms, first);
+        let first = history_of(&disk, &[1, 2, 2], "").terms();
+        assert_eq!(history_of(&disk, &[1, 2], "").terms(), first);
 
         disk.flip_bit(Name::History, 3);
-        assert_eq!(History::open(disk).terms, first[1..]);
+        assert_eq!(History::open(disk).terms(), first[1..]);
     }
 
     #[test]

@@ -19,6 +19,8 @@ pub(crate) struct Reserve {
     disk: Arc<dyn Disk>,
     target_bytes: AtomicU64,
     bytes: AtomicU64,
+    /// What was given up and not taken back.
+    deficit_bytes: AtomicU64,
     /// When a write has last found the disk full. Held while the file changes.
     full_at: Mutex<Option<Instant>>,
     is_pausing: AtomicBool,
@@ -31,18 +33,25 @@ impl Reserve {
             disk,
             target_bytes: AtomicU64::new(0),
             bytes: AtomicU64::new(0),
+            deficit_bytes: AtomicU64::new(0),
             full_at: Mutex::default(),
             is_pausing: AtomicBool::new(false),
             is_exhausted: AtomicBool::new(false),
         }
     }
 
-    /// Sets the size, and takes as much of it as is free.
+    /// Sets the size, and takes over the space that an earlier run has kept.
     pub(crate) fn start(&self, target_bytes: u64) {
         self.target_bytes.store(target_bytes, Ordering::Relaxed);
-        // A missing file has no space to give back.
-        let _ = self.disk.set_length(Name::Reserve, 0);
-        self.refill();
+        let before = self.free_bytes();
+        if self.disk.set_length(Name::Reserve, 0).is_ok() {
+            let kept = self.free_bytes().saturating_sub(before);
+            self.grow(kept.min(target_bytes));
+        }
+    }
+
+    fn free_bytes(&self) -> u64 {
+        self.disk.volume().map_or(0, |volume| volume.free_bytes)
     }
 
     pub(crate) fn target_bytes(&self) -> u64 {
@@ -51,24 +60,32 @@ impl Reserve {
 
     /// Returns how much of the free space is owed to the reserve.
     pub(crate) fn deficit_bytes(&self) -> u64 {
-        self.target_bytes()
-            .saturating_sub(self.bytes.load(Ordering::Relaxed))
+        self.deficit_bytes.load(Ordering::Relaxed)
     }
 
-    /// Takes back what was given up, as far as that is free.
-    pub(crate) fn refill(&self) {
+    /// Takes back what was given up, as far as that is free. Beyond that it grows only from the space
+    /// above `watermark_bytes`, because the journal needs the rest to let consumers go on.
+    pub(crate) fn refill(&self, watermark_bytes: u64) {
         let full_at = lock(&self.full_at);
         if full_at.is_some_and(|at| at.elapsed() < RECOVERY) {
             return;
         }
 
-        let free_bytes = self.disk.volume().map_or(0, |volume| volume.free_bytes);
-        let growth = self
+        let free_bytes = self.free_bytes();
+        let owed = self
             .deficit_bytes()
             .min(free_bytes.saturating_sub(STEP_BYTES));
+        let missing = self.target_bytes() - self.bytes.load(Ordering::Relaxed);
+        let spare = free_bytes.saturating_sub(watermark_bytes + watermark_bytes / 2);
+        self.grow(owed.max(spare).min(missing));
+    }
+
+    fn grow(&self, growth: u64) {
         let bytes = self.bytes.load(Ordering::Relaxed) + growth;
         if growth > 0 && self.disk.allocate(Name::Reserve, bytes).is_ok() {
             self.bytes.store(bytes, Ordering::Relaxed);
+            let deficit = self.deficit_bytes().saturating_sub(growth);
+            self.deficit_bytes.store(deficit, Ordering::Relaxed);
         }
     }
 
@@ -89,6 +106,8 @@ impl Reserve {
         let has_freed = bytes > 0 && self.disk.set_length(Name::Reserve, rest).is_ok();
         if has_freed {
             self.bytes.store(rest, Ordering::Relaxed);
+            self.deficit_bytes
+                .fetch_add(bytes - rest, Ordering::Relaxed);
         }
         self.is_exhausted.store(!has_freed, Ordering::Relaxed);
         has_freed

@@ -30,6 +30,12 @@ pub struct Relaying {
     _tasks: JoinSet<()>,
 }
 
+/// A relay's connection to the leader.
+pub(crate) struct Upstream {
+    pub(crate) stream: Box<dyn Stream>,
+    socket: SharedSocket,
+}
+
 pub(crate) fn relay_clients(
     local: &Arc<Local>,
     listeners: Vec<(&'static str, std::net::TcpListener)>,
@@ -83,7 +89,7 @@ async fn relay_client(
         is_encrypted: false,
     };
     let (leader, target) = open(local, scheme, origin).await?;
-    let (mut from_leader, mut to_leader) = tokio::io::split(leader);
+    let (mut from_leader, mut to_leader) = tokio::io::split(leader.stream);
     let client = SharedSocket::new(client);
 
     let pacer = local.peers.pacer(&target.member.name);
@@ -95,10 +101,15 @@ async fn relay_client(
         client.await_failure().await;
         sleep(FAILED_CLIENT_LINGER).await;
     };
+    let leader_reset = async {
+        leader.socket.await_failure().await;
+        sleep(LINGER).await;
+    };
 
     tokio::select! {
         () = run_both(inbound, outbound) => {}
         () = failure => {}
+        () = leader_reset => {}
         // That also frees the client from a leader that is paused.
         () = leader_changed(local, &target) => {}
     }
@@ -127,7 +138,7 @@ pub(crate) async fn open(
     local: &Local,
     scheme: &str,
     origin: Origin,
-) -> io::Result<(Box<dyn Stream>, Target)> {
+) -> io::Result<(Upstream, Target)> {
     let attempts = async {
         loop {
             let mut targets = local.relays.target.subscribe();
@@ -189,9 +200,18 @@ async fn try_open(
     target: &Target,
     scheme: &str,
     origin: Origin,
-) -> io::Result<(u8, Box<dyn Stream>)> {
+) -> io::Result<(u8, Upstream)> {
     let _opening = local.relays.openings.acquire().await;
-    let dialed = local.credentials.dial(&target.member, Purpose::Relay).await;
+    let mut last_socket = None;
+    let share = |socket| {
+        let socket = SharedSocket::new(socket);
+        socket.reset_on_close();
+        last_socket.insert(socket).clone()
+    };
+    let dialed = local
+        .credentials
+        .dial(&target.member, Purpose::Relay, share)
+        .await;
     let mut stream = dialed.map_err(io::Error::other)?;
 
     let header = Header {
@@ -206,5 +226,7 @@ async fn try_open(
     stream.write_all(&[&[length], &header[..]].concat()).await?;
     stream.flush().await?;
 
-    Ok((stream.read_u8().await?, stream))
+    let answer = stream.read_u8().await?;
+    let socket = last_socket.expect("it has connected");
+    Ok((answer, Upstream { stream, socket }))
 }

@@ -177,6 +177,14 @@ async fn pass_to_broker(
     let _ = tokio::select! {
         () = &mut inbound => timeout(LINGER, outbound).await,
         () = &mut outbound => timeout(LINGER, inbound).await,
+        () = signal.await_close() => {
+            // The client may never read again. Only a reset passes the output that is stuck.
+            let passed = timeout(LINGER, &mut outbound).await;
+            match passed {
+                Ok(()) => timeout(LINGER, inbound).await,
+                Err(_) => return relay.socket.reset_on_close(),
+            }
+        }
     };
 }
 

@@ -7,6 +7,7 @@ use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
+use tokio::sync::Notify;
 
 /// In each direction.
 const CAPACITY_BYTES: usize = 128 << 10;
@@ -26,6 +27,7 @@ pub enum Cut {
 pub(super) struct CutSignal {
     cut: OnceLock<Cut>,
     waker: AtomicWaker,
+    closed: Notify,
 }
 
 impl CutSignal {
@@ -34,12 +36,25 @@ impl CutSignal {
         self.cut.get_or_init(|| cut);
         self.waker.wake();
     }
+
+    /// Returns once the broker has dropped its end.
+    pub(super) async fn await_close(&self) {
+        self.closed.notified().await;
+    }
+}
+
+struct BrokerSignal(Arc<CutSignal>);
+
+impl Drop for BrokerSignal {
+    fn drop(&mut self) {
+        self.0.closed.notify_one();
+    }
 }
 
 /// The broker's end. It can be polled on any thread.
 pub struct Pipe {
     stream: DuplexStream,
-    signal: Arc<CutSignal>,
+    signal: BrokerSignal,
 }
 
 /// Returns the broker's end, and the relay's.
@@ -48,7 +63,7 @@ pub(super) fn pipe() -> (Pipe, DuplexStream, Arc<CutSignal>) {
     let signal = Arc::<CutSignal>::default();
     let pipe = Pipe {
         stream,
-        signal: Arc::clone(&signal),
+        signal: BrokerSignal(Arc::clone(&signal)),
     };
     (pipe, relay, signal)
 }
@@ -82,8 +97,9 @@ impl Pipe {
 
     /// Returns why the input ends, also while earlier input is unread.
     pub fn poll_cut(&mut self, cx: &mut Context<'_>) -> Poll<Cut> {
-        self.signal.waker.register(cx.waker());
-        self.signal
+        let signal = &self.signal.0;
+        signal.waker.register(cx.waker());
+        signal
             .cut
             .get()
             .map_or(Poll::Pending, |cut| Poll::Ready(*cut))

@@ -16,8 +16,7 @@ pub(super) async fn run(local: Arc<Local>) {
         let _ = spawn_blocking(move || look_after_files(&shared)).await;
 
         if local.storage().mirror.reserve.take_exhaustion()
-            && let Some(leader) = local.with(|state| state.leader.clone())
-            && let Err(error) = copy::skip_obsolete_files(&local, &leader).await
+            && let Err(error) = copy::skip_obsolete_files(&local).await
             && local.may_warn()
         {
             tracing::warn!("the disk is full, and no space can be freed: {error}; trying again");
@@ -32,5 +31,9 @@ fn look_after_files(local: &Local) {
     local.change(|state| state.diverged_copies = copies);
 
     local.credentials.resolver.save(data);
-    local.storage().mirror.reserve.refill();
+
+    let mirror = &local.storage().mirror;
+    if let Some(volume) = mirror.disk().volume() {
+        mirror.reserve.refill(local.watermark_bytes(volume));
+    }
 }

@@ -216,8 +216,9 @@ impl View<'_> {
     }
 
     fn small_disks(&self) -> Option<Alarm> {
-        let leader = self.report.leader.as_deref()?;
-        let (_, details) = self.details().find(|(name, _)| *name == leader)?;
+        let (_, details) = self
+            .details()
+            .max_by_key(|(_, details)| details.last_entry)?;
 
         let is_catching_up = |name: &str| {
             let mut members = self.report.members.iter();

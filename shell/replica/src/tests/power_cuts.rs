@@ -175,3 +175,27 @@ fn a_wrong_bit_in_any_frame_before_the_checkpoint_loses_nothing() {
         assert!(contents(&mirror) == script.prefixes[25], "entry {damaged}");
     }
 }
+
+#[test]
+fn an_earlier_commit_does_not_hide_the_loss_of_a_committed_entry() {
+    let disk = Arc::new(SimulatedDisk::default());
+    let entries = [0, 1].map(|index| entry_with(index, create("f", 0)));
+    let layout = Layout::of(1 << 20);
+    let (mut log, _) = LogFiles::open(disk.clone(), layout, None).unwrap();
+
+    let locations = entries
+        .clone()
+        .map(|entry| log.append(&[Record::Entry(entry)]).unwrap()[0]);
+    for entry in &entries {
+        log.append(&[Record::Committed(Some(entry.log_id))])
+            .unwrap();
+    }
+    locations[1].damage(&disk);
+
+    let has_lost = |checkpoint: &Entry| {
+        let opened = LogFiles::open(disk.clone(), layout, Some(checkpoint.log_id));
+        opened.unwrap().1.has_lost_entries
+    };
+    assert!(has_lost(&entries[0]));
+    assert!(!has_lost(&entries[1]));
+}

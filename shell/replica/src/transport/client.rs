@@ -54,7 +54,10 @@ impl Caller {
         target: &MemberAddress,
     ) -> Result<Caller, Failure> {
         let connect = async {
-            let stream = local.credentials.dial(target, Purpose::Messages).await?;
+            let dial = local
+                .credentials
+                .dial(target, Purpose::Messages, std::convert::identity);
+            let stream = dial.await?;
             let (mut reader, mut writer) = connection::split(stream);
             let status = greet(local, &target.name, &mut reader, &mut writer).await?;
             Ok(Caller {

@@ -161,13 +161,22 @@ impl Credentials {
         })
     }
 
-    pub(crate) async fn dial(
+    /// `wrap` gets the socket of each attempt, and returns what to use in its place.
+    pub(crate) async fn dial<S: Stream + 'static>(
         &self,
         target: &MemberAddress,
         purpose: Purpose,
+        mut wrap: impl FnMut(TcpStream) -> S,
     ) -> Result<Box<dyn Stream>, Failure> {
         for key in self.keyring.offered(&target.name) {
-            match self.dial_with(target, purpose, &key.hmac()).await {
+            let socket = connect(&self.resolver, target).await?;
+            tune(&socket)?;
+            let peer = socket.peer_addr()?;
+
+            match self
+                .prove(wrap(socket), peer, target, purpose, &key.hmac())
+                .await
+            {
                 Err(Failure::WrongSecret) => {}
                 Err(failure) => return Err(failure),
                 Ok(stream) => {
@@ -179,20 +188,14 @@ impl Credentials {
         Err(Failure::WrongSecret)
     }
 
-    async fn dial_with(
+    async fn prove(
         &self,
+        mut socket: impl Stream + 'static,
+        peer: SocketAddr,
         target: &MemberAddress,
         purpose: Purpose,
         key: &hmac::Key,
     ) -> Result<Box<dyn Stream>, Failure> {
-        let mut socket = connect(&self.resolver, target).await?;
-        tune(&socket)?;
-        if purpose == Purpose::Relay {
-            // A reset reaches a leader that is not reading, and leaves no port in TIME_WAIT.
-            SockRef::from(&socket).set_linger(Some(Duration::ZERO))?;
-        }
-
-        let peer = socket.peer_addr()?;
         let preamble = Preamble {
             purpose,
             uses_tls: self.always_encrypts || !is_loopback(peer),
@@ -309,7 +312,12 @@ mod tests {
                 let dialer = credentials("a", "secret", uses_tls);
                 let acceptor = credentials(name, secret, uses_tls);
 
-                let dial = async { dialer.dial(&target, Purpose::Messages).await.map(drop) };
+                let dial = async {
+                    dialer
+                        .dial(&target, Purpose::Messages, std::convert::identity)
+                        .await
+                        .map(drop)
+                };
                 let (dialed, accepted) = tokio::join!(dial, accept(&listener, &acceptor));
                 assert_eq!(format!("{dialed:?}"), expected);
                 assert_eq!(accepted.is_ok(), dialed.is_ok());
@@ -337,7 +345,12 @@ mod tests {
         };
         tokio::spawn(proxy);
 
-        let dial = async { dialer.dial(&target, Purpose::Messages).await.is_ok() };
+        let dial = async {
+            dialer
+                .dial(&target, Purpose::Messages, std::convert::identity)
+                .await
+                .is_ok()
+        };
         let (is_dialed, accepted) = tokio::join!(dial, accept(&back, &acceptor));
         assert!(!is_dialed);
         assert!(matches!(accepted, Err(Failure::WrongSecret)));

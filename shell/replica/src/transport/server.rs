@@ -129,8 +129,8 @@ async fn serve(local: &Arc<Local>, stream: Box<dyn Stream>, peer: SocketAddr) ->
         let caller = caller.as_ref().ok_or_else(unexpected)?;
         let (raft, sighting) = admit(local, caller).ok_or_else(unexpected)?;
         if let Request::Append(first) = request {
-            let terms = caller.details.as_ref().map(|details| &details.terms[..]);
-            check_for_divergence(local, &first, terms.unwrap_or_default())?;
+            let terms = copy::leader_terms(local, caller).await?;
+            check_for_divergence(local, &first, &terms)?;
             return serve_appends(local, raft, sighting, first, reader, writer).await;
         }
 

@@ -8,6 +8,7 @@ use std::net::Shutdown;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
@@ -28,6 +29,13 @@ impl SharedSocket {
             stream,
             write_failed: Notify::new(),
         }))
+    }
+
+    /// Makes the close a reset, which reaches a peer that is not reading and leaves no port in
+    /// TIME_WAIT.
+    pub(crate) fn reset_on_close(&self) {
+        // This fails only for a connection that has ended already.
+        let _ = SockRef::from(&self.0.stream).set_linger(Some(Duration::ZERO));
     }
 
     /// Returns once the connection is reset or has timed out.

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 pub(crate) struct Network {
     pub(crate) listeners: Reachable,
+    is_replicated: bool,
     state: Mutex<State>,
 }
 
@@ -49,6 +50,7 @@ impl Network {
         };
         Ok(Network {
             listeners,
+            is_replicated: crate::replica::is_configured(settings),
             state: Mutex::new(state),
         })
     }
@@ -149,6 +151,7 @@ impl Reloadable for Arc<Network> {
             "cluster.advertise" | "cluster.secret" | "cluster.secret_file"
         );
         let is_fixed = setting == "cluster.time_scale"
+            || (self.is_replicated && setting.starts_with("cluster."))
             || (is_identity && self.state().options().shares_database);
         (setting.starts_with("cluster.") || setting.starts_with("lanes.")) && !is_fixed
     }

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use packhorse_http::Phase;
 use packhorse_replica::{Member, Relaying, Tenure};
 use sd_notify::NotifyState;
+use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -37,7 +38,7 @@ pub(super) fn follow(
     context: &OpenContext<'_>,
     failed: Option<FailedAttempt>,
 ) -> Result<Arc<Tenure>, ExitReason> {
-    let _relaying = relay_clients(member, context)?;
+    let mut relaying = Some(relay_clients(member, context)?);
     let mut readiness = Readiness::new(config, context);
     let mut users = None;
     let mut connected_at = Instant::now();
@@ -50,7 +51,7 @@ pub(super) fn follow(
         if signals::is_shutdown_requested() {
             context.services.node.enter(Phase::Stopping);
             drop(readiness);
-            refuse_clients(context, true)?;
+            refuse_clients(&mut relaying, context);
             member.dismiss_clients();
             return Err(ExitReason::Stopped);
         }
@@ -61,14 +62,21 @@ pub(super) fn follow(
         if let Some(tenure) = member.tenure()
             && may_open(&tenure, failed)
         {
-            refuse_clients(context, false)?;
+            // Clients wait in the backlog while the journal is recovered.
+            if relaying.is_none() {
+                lend_listeners(context)?;
+            }
             return Ok(tenure);
         }
 
         if !member.is_cut_off() {
             connected_at = Instant::now();
         }
-        refuse_clients(context, connected_at.elapsed() >= REFUSAL_DELAY)?;
+        if connected_at.elapsed() >= REFUSAL_DELAY {
+            refuse_clients(&mut relaying, context);
+        } else if relaying.is_none() {
+            relaying = Some(relay_clients(member, context)?);
+        }
 
         reload_users(member, context, &mut users);
         readiness.follow(member.other_leader())?;
@@ -86,16 +94,18 @@ fn may_open(tenure: &Tenure, failed: Option<FailedAttempt>) -> bool {
     !tenure.has_ended() && !has_just_failed
 }
 
-fn refuse_clients(context: &OpenContext<'_>, is_refusing: bool) -> Result<(), ExitReason> {
-    for &(scheme, socket) in &context.sockets {
-        socket
-            .refuse(is_refusing)
-            .map_err(|error| cannot_listen(socket.address(), scheme, &error))?;
+/// The descriptors that were lent cannot be polled after this, so they are dropped.
+fn refuse_clients(relaying: &mut Option<Relaying>, context: &OpenContext<'_>) {
+    if relaying.take().is_some() {
+        for (_, socket) in &context.sockets {
+            socket.refuse();
+        }
     }
-    Ok(())
 }
 
-fn relay_clients(member: &Member, context: &OpenContext<'_>) -> Result<Relaying, ExitReason> {
+fn lend_listeners(
+    context: &OpenContext<'_>,
+) -> Result<Vec<(&'static str, TcpListener)>, ExitReason> {
     let mut listeners = Vec::new();
     for &(scheme, socket) in &context.sockets {
         let listener = socket
@@ -103,9 +113,12 @@ fn relay_clients(member: &Member, context: &OpenContext<'_>) -> Result<Relaying,
             .map_err(|error| cannot_listen(socket.address(), scheme, &error))?;
         listeners.push((scheme, listener));
     }
+    Ok(listeners)
+}
 
+fn relay_clients(member: &Member, context: &OpenContext<'_>) -> Result<Relaying, ExitReason> {
     member
-        .relay_clients(listeners)
+        .relay_clients(lend_listeners(context)?)
         .map_err(|error| ExitReason::system("relay clients", &error))
 }
 

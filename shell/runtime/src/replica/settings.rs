@@ -1,5 +1,6 @@
 //! Turns the settings of a replica set into a member's options.
 
+use crate::bridges::BridgeTable;
 use crate::config::{ServeConfig, invalid};
 use crate::endpoint::Endpoint;
 use crate::load::{Effective, Mistake, Origin};
@@ -228,7 +229,7 @@ pub(super) fn shared_settings(settings: &Effective) -> BTreeMap<String, String> 
     }
 
     let rules = settings.addresses().iter().map(|(rule, _)| rule);
-    let bridges = settings.bridges().map(|(bridge, _)| bridge);
+    let bridges = settings.bridges.iter().map(describe_bridge);
     for (name, tables) in [
         ("[[address]]", describe_tables(rules)),
         ("[[bridge]]", describe_tables(bridges)),
@@ -239,6 +240,14 @@ pub(super) fn shared_settings(settings: &Effective) -> BTreeMap<String, String> 
         }
     }
     shared
+}
+
+/// Includes the password, which a bridge's own text hides, and omits the paths of its certificates.
+fn describe_bridge(table: &BridgeTable) -> String {
+    let mut bridge = table.load().unwrap_or_else(|_| table.bridge.clone());
+    let uses_tls = bridge.tls.take().is_some();
+    let password = bridge.password.as_ref().map(|password| password.expose());
+    format!("{bridge:?} {uses_tls} {password:?}")
 }
 
 /// The text is the same for the same tables in any order, but may differ between releases.

@@ -165,6 +165,7 @@ fn an_openwire_failover_client_gets_all_members() {
     for (name, port) in FOUNDERS.into_iter().zip(&ports) {
         let mut command = set.serve(name);
         command.arg(format!("--openwire={}", port.address()));
+        command.arg("--advertise=127.0.0.1");
         set.spawn(name, &mut command);
     }
     set.await_healthy();
