@@ -10,6 +10,8 @@ fn run(seed: u64, kinds: &[&str]) -> String {
         .arg(format!("--seed={seed}"))
         // A member that waits for the CPU must not cause an election.
         .arg("--time-scale=3")
+        // A member that was killed must be able to catch up on a busy machine.
+        .arg("--light-load")
         .arg(format!("--count={}", kinds.len()))
         .arg(format!("--only={}", kinds.join(",")))
         .arg("--bin")

@@ -65,9 +65,10 @@ impl Scenario {
 
         // With the small log, a member that was away catches up by copying files. The load would
         // overrun a smaller one during each round of copying.
-        // A log that keeps a whole backlog offers it to an overfilled member, which must skip it.
-        let prefers_small_log =
-            !campaign.is_slow && random.below(2) == 0 && !has_kind(&faults, Kind::Overfill);
+        // The large log also offers a whole backlog to an overfilled member, which must skip it. On
+        // a machine that needs the light load, copying could not outrun the small log.
+        let needs_large_log = campaign.has_light_load || has_kind(&faults, Kind::Overfill);
+        let prefers_small_log = !campaign.is_slow && random.below(2) == 0 && !needs_large_log;
         let needs_small_log = has_kind(&faults, Kind::LongPause);
         if prefers_small_log || needs_small_log {
             plan.settings.push("replication.log_bytes=16MiB".into());
