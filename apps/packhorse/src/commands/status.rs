@@ -101,7 +101,8 @@ fn print_status(answer: Answer<Status>, stuck: Option<StuckQueues>) {
 
     if let Some(deployment) = &status.deployment {
         add_deployment_rows(&mut table, deployment);
-    } else if let Some(set) = &status.replica_set {
+    }
+    if let Some(set) = &status.replica_set {
         add_replica_rows(&mut table, set);
     }
 
@@ -138,7 +139,6 @@ fn add_deployment_rows(table: &mut Table, deployment: &Deployment) {
     }
 }
 
-/// Shows the set of a broker that is too old to describe its deployment.
 fn add_replica_rows(table: &mut Table, set: &ReplicaSetStatus) {
     let members = set.members.iter();
     let members = members.map(|member| format!("{} ({})", member.name, member.role));
