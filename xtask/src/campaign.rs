@@ -63,6 +63,8 @@ const PARTS: &[Part] = &[
     ),
     Part::new("classic-drain", "test openwire -- --feature classic-drain"),
     Part::new("ledger", "test ledger -- --seeds 300"),
+    Part::new("ledger", "test ledger -- --lost-member --seeds 100"),
+    Part::new("ledger", "test ledger -- --rolling --seeds 24"),
     Part::new("console", "test console"),
     Part::new("monitoring", "test monitoring"),
     Part::new("client-peers", "test client-peers"),
