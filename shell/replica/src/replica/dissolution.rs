@@ -10,12 +10,12 @@ use crate::peers::{Contact, OtherMember};
 use crate::transport::message::Stage;
 use std::time::{Duration, Instant};
 
-/// The least time for which the successor keeps answering, so that the others can ask it.
+/// The least time for which a member keeps answering, so that the others can ask it.
 const MIN_LINGER: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(super) struct Dissolution {
-    /// When this run of the successor has stored the decision in its manifest.
+    /// Since when this run knows that the successor has stored the decision.
     stored_at: Option<Instant>,
 }
 
@@ -38,7 +38,7 @@ impl Dissolution {
         if successor == local.options.name {
             self.update_successor(local, others)
         } else {
-            update_follower(local, &successor)
+            self.update_follower(local, &successor)
         }
     }
 
@@ -65,29 +65,33 @@ impl Dissolution {
         }
         Ok(())
     }
-}
 
-fn update_follower(local: &Local, successor: &str) -> Result<(), End> {
-    if !has_stored_decision(local, successor) {
-        return Ok(());
+    fn update_follower(&mut self, local: &Local, successor: &str) -> Result<(), End> {
+        let is_due = match (stage_of(local, successor), self.stored_at) {
+            (_, Some(stored_at)) => stored_at.elapsed() >= MIN_LINGER,
+            (Some(Stage::Joined(standing)), None) => standing.is_dissolved,
+            // It has finished, and was started as a member again. It stops once it sees this set.
+            (Some(Stage::Waiting(assets)), None) if assets.has_journal => {
+                self.stored_at = Some(Instant::now());
+                false
+            }
+            _ => false,
+        };
+        if !is_due {
+            return Ok(());
+        }
+
+        local.storage().mirror.checkpoint()?;
+        Err(End::Data(format!(
+            "the replica set is dissolved, and member {successor} continues as a single broker; keep this data directory until `packhorse journal verify` passes on that one, because `packhorse replica recover` can use it instead"
+        )))
     }
-
-    local.storage().mirror.checkpoint()?;
-    Err(End::Data(format!(
-        "the replica set is dissolved, and member {successor} continues as a single broker; keep this data directory until `packhorse journal verify` passes on that one, because `packhorse replica recover` can use it instead"
-    )))
 }
 
-/// Returns whether the successor can finish without the other members, or has finished.
-fn has_stored_decision(local: &Local, successor: &str) -> bool {
+fn stage_of(local: &Local, member: &str) -> Option<Stage> {
     let contacts = local.peers.contacts();
-    let contact = contacts.into_iter().find(|(name, _)| name == successor);
-    let Some((_, Contact::Answered(status))) = contact else {
-        return false;
-    };
-
-    match status.stage {
-        Stage::Joined(standing) => standing.is_dissolved,
-        Stage::Waiting(assets) => assets.has_journal,
+    match contacts.into_iter().find(|(name, _)| name == member)? {
+        (_, Contact::Answered(status)) => Some(status.stage),
+        _ => None,
     }
 }
