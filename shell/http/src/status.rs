@@ -50,8 +50,14 @@ pub(crate) async fn readyz(State(app): Shared, query: Parameters) -> Answer<Heal
     let status = match app.node.phase() {
         Phase::Standby if accepts_standby => "standby",
         Phase::Ready if app.node.is_suspended() => {
-            let detail =
-                "the lease was not renewed in time, so clients are refused; check the database";
+            let detail = match app.node.replica_set() {
+                Some(_) => {
+                    "no majority of the members answers, so clients are refused; see `packhorse replica status`"
+                }
+                None => {
+                    "the lease was not renewed in time, so clients are refused; check the database"
+                }
+            };
             return Err(Problem::unavailable("suspended", detail));
         }
         Phase::Stopping => return Err(Problem::unavailable("stopping", "the broker is stopping")),

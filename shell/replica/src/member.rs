@@ -334,9 +334,11 @@ impl Member {
         runtime.block_on(reload::reload_others(&self.local))
     }
 
-    /// Returns whether `secrets` include the current one, which the other members may still need.
+    /// Returns whether `secrets` include the current one, or no other member accepts that.
     pub fn may_switch_to(&self, secrets: &Secrets) -> bool {
-        self.local.credentials.keyring.is_continued_by(secrets)
+        let mut contacts = self.local.peers.contacts().into_iter();
+        let is_accepted = contacts.any(|(_, contact)| matches!(contact, Contact::Answered(_)));
+        !is_accepted || self.local.credentials.keyring.is_continued_by(secrets)
     }
 
     /// Replaces [`Options::secrets`] and [`Options::settings`].

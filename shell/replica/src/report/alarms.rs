@@ -123,7 +123,11 @@ impl View<'_> {
         let with_copy = self
             .details()
             .filter(|(_, details)| !details.voters.is_empty());
-        let (survivor, details) = with_copy.max_by_key(|(_, details)| details.last_entry)?;
+        let Some((survivor, details)) = with_copy.max_by_key(|(_, details)| details.last_entry)
+        else {
+            let text = "the set cannot heal by itself, because no member has a copy; stop all members, and restore a backup";
+            return self.are_all_copying().then(|| text.into());
+        };
 
         let mut lost = Vec::new();
         for status in &self.statuses {
@@ -144,6 +148,11 @@ impl View<'_> {
             "the set cannot heal by itself, because the copies of members {} were wiped, rolled back or damaged; stop all members, and recover member {survivor}, which has the latest copy among those that answer: see `packhorse replica recover --help`",
             lost.join(" and ")
         ))
+    }
+
+    fn are_all_copying(&self) -> bool {
+        let is_copying = |status: &&Status| matches!(status.stage, Stage::Joined(standing) if !standing.is_complete);
+        self.statuses.len() == self.report.members.len() && self.statuses.iter().all(is_copying)
     }
 
     fn duplicates(&self) -> Option<Alarm> {
@@ -240,7 +249,7 @@ impl View<'_> {
         }
 
         let text = format!(
-            "the journal takes {} MiB, but {}; consume the backlog, or free or add space there",
+            "the journal takes {} MiB with the leader's spare segments, but {}; free or add space there, or consume the backlog if there is one",
             details.used_bytes.div_ceil(1 << 20),
             small.join(", ")
         );
@@ -263,7 +272,10 @@ impl View<'_> {
         let mut differences = Vec::new();
         let members = self.local.members();
         if members != self.local.options.members {
-            differences.push(format!("replication.members must become {members}"));
+            let name = &self.report.name;
+            differences.push(format!(
+                "replication.members must become {members} at the next start of member {name}"
+            ));
         }
 
         // Another release may have other settings and defaults.
@@ -284,7 +296,7 @@ impl View<'_> {
         }
 
         let text = format!(
-            "a take-over would change the broker's behavior: {}",
+            "the members are configured differently: {}",
             differences.join(", ")
         );
         alarm("replica-settings-differ", text)

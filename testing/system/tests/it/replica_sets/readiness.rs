@@ -74,6 +74,11 @@ fn a_set_with_two_wiped_members_says_that_it_cannot_heal_and_whom_to_recover() {
         assert!(names_member(&text, "c"), "{text}");
         assert!(!set.takes_clients(name));
     }
+
+    set.kill("c");
+    fs::remove_dir_all(set.data("c")).unwrap();
+    set.start("c");
+    set.await_alarm("a", "replica-no-majority", "no member has a copy");
 }
 
 #[test]

@@ -6,6 +6,7 @@ use super::fixture::{
 use super::settings::{configure, start_configured};
 use crate::cluster_view::has;
 use crate::common::succeed;
+use packhorse_test_support::Signal;
 use std::fs;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -175,6 +176,11 @@ fn the_secret_changes_member_by_member_without_an_outage() {
     start_configured(&mut set, "c");
     set.await_alarm("a", "replica-degraded", "another replication.secret");
     assert!(!set.takes_clients("c"));
+
+    // A secret that nobody accepts can be corrected at once.
+    configure(&set, "c", &with_only(NEW_SECRET));
+    set.signal("c", Signal::HUP);
+    set.await_healthy();
 }
 
 #[test]
