@@ -74,13 +74,19 @@ async fn restore_or_defer(local: &Local, request: &Request) -> bool {
         let damage = &state.damage;
         (damage.is_awaited(number), damage.skipped.contains(&number))
     });
-    let must_wait = request.may_defer && !is_skipped && is_any_copy_missing(local, number);
+    let may_wait = request.may_defer && !is_skipped;
 
     // The comparison of the copies keeps trying to restore a file that is awaited.
-    let is_tried = !(must_wait && is_awaited);
-    if is_tried && restore(local, number, request.range.clone()).await {
-        return false;
-    }
+    let others = local.peers.in_set(local.storage().identity.set_id);
+    let must_wait = if may_wait && is_awaited && is_any_copy_missing(local, number, &others) {
+        true
+    } else {
+        match restore(local, number, request.range.clone()).await {
+            Outcome::Intact => return false,
+            Outcome::InDoubt => may_wait,
+            Outcome::Damaged => false,
+        }
+    };
 
     local.change(|state| {
         if must_wait {
@@ -93,10 +99,8 @@ async fn restore_or_defer(local: &Local, request: &Request) -> bool {
 }
 
 /// Returns whether a member that may have an intact copy of the file cannot be asked now.
-fn is_any_copy_missing(local: &Local, number: u64) -> bool {
-    let storage = local.storage();
-    let others = local.peers.in_set(storage.identity.set_id);
-    let file = storage.mirror.file_by_number(number);
+fn is_any_copy_missing(local: &Local, number: u64, others: &[OtherMember]) -> bool {
+    let file = local.storage().mirror.file_by_number(number);
     let changed = file.map(|file| file.changed);
 
     let is_behind = |other: &OtherMember| other.standing.applied < changed && !other.is_voting();
@@ -131,27 +135,43 @@ impl Damage {
     }
 }
 
-/// Restores the damaged pages that `range` touches, as far as other members have them. Returns
-/// whether all are intact afterwards.
-pub(crate) async fn restore(local: &Local, number: u64, range: Range<u64>) -> bool {
+pub(crate) enum Outcome {
+    Intact,
+    /// A member that may have the pages could not be asked.
+    InDoubt,
+    /// No member has them.
+    Damaged,
+}
+
+/// Restores the damaged pages that `range` touches, as far as other members have them.
+pub(crate) async fn restore(local: &Local, number: u64, range: Range<u64>) -> Outcome {
     // The rest of the copy is compared too.
     local.suspect("a file of the journal was damaged".into());
 
     let mut others = local.peers.in_set(local.storage().identity.set_id);
     others.sort_by_key(|other| std::cmp::Reverse(other.standing.applied));
 
+    let mut is_in_doubt = is_any_copy_missing(local, number, &others);
     for other in others {
         match restore_from(local, &other.name, number, range.clone()).await {
-            Ok(true) => return true,
+            Ok(true) => return Outcome::Intact,
             Ok(false) => {}
-            Err(error) => tracing::warn!(
-                "cannot repair replica/{} from member {}: {error}",
-                Name::File(number),
-                other.name
-            ),
+            Err(error) => {
+                is_in_doubt = true;
+                tracing::warn!(
+                    "cannot repair replica/{} from member {}: {error}",
+                    Name::File(number),
+                    other.name
+                );
+            }
         }
     }
-    false
+
+    if is_in_doubt {
+        Outcome::InDoubt
+    } else {
+        Outcome::Damaged
+    }
 }
 
 /// Connects to a member, and waits a moment until it has applied the entry at `index`. Before that, its
