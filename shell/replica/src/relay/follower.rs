@@ -212,7 +212,7 @@ async fn try_open(
         .credentials
         .dial(&target.member, Purpose::Relay, share)
         .await;
-    let mut stream = dialed.map_err(io::Error::other)?;
+    let (mut stream, _) = dialed.map_err(io::Error::other)?;
 
     let header = Header {
         member: local.options.name.clone(),

@@ -4,6 +4,7 @@ use super::commits;
 use super::connection::{self, Reader, Writer, unexpected};
 use super::handshake::{Failure, Purpose};
 use super::message::{Append, Install, Request, Response, Status};
+use super::secrets::Key;
 use super::window::{InFlightBytes, Window};
 use crate::local::Local;
 use crate::lock;
@@ -38,6 +39,7 @@ fn silent() -> io::Error {
 pub(crate) struct Caller {
     reader: Reader,
     writer: Writer,
+    key: Key,
     /// As of the last greeting.
     pub(crate) status: Status,
 }
@@ -57,12 +59,13 @@ impl Caller {
             let dial = local
                 .credentials
                 .dial(target, Purpose::Messages, std::convert::identity);
-            let stream = dial.await?;
+            let (stream, key) = dial.await?;
             let (mut reader, mut writer) = connection::split(stream);
             let status = greet(local, &target.name, &mut reader, &mut writer).await?;
             Ok(Caller {
                 reader,
                 writer,
+                key,
                 status,
             })
         };
@@ -72,7 +75,17 @@ impl Caller {
         connected.unwrap_or_else(|_| Err(silent().into()))
     }
 
+    /// Fails if a reload has dropped the secret of this connection. A member that kept such
+    /// connections would believe that the others can reach it.
+    fn check_secret(&self, local: &Local) -> io::Result<()> {
+        if local.credentials.keyring.has(&self.key) {
+            return Ok(());
+        }
+        Err(io::Error::other("replication.secret has changed"))
+    }
+
     pub(crate) async fn greet_again(&mut self, local: &Local) -> io::Result<()> {
+        self.check_secret(local)?;
         let greet = greet(local, &self.status.name, &mut self.reader, &mut self.writer);
         let status = timeout(local.timing.silence(), greet).await;
         self.status = status.map_err(|_| silent())??;
@@ -331,6 +344,7 @@ impl<'a> Pipeline<'a> {
     }
 
     async fn next_result(&mut self) -> io::Result<Option<AppendResult<Types>>> {
+        self.link.caller.check_secret(&self.client.local)?;
         while self.input.is_some() || !self.in_flight.is_empty() {
             let has_room = lock(&self.client.window).admits(self.bytes);
             let next_request = async {

@@ -161,13 +161,14 @@ impl Credentials {
         })
     }
 
-    /// `wrap` gets the socket of each attempt, and returns what to use in its place.
+    /// `wrap` gets the socket of each attempt, and returns what to use in its place. Returns the
+    /// connection, and the key that the member has accepted.
     pub(crate) async fn dial<S: Stream + 'static>(
         &self,
         target: &MemberAddress,
         purpose: Purpose,
         mut wrap: impl FnMut(TcpStream) -> S,
-    ) -> Result<Box<dyn Stream>, Failure> {
+    ) -> Result<(Box<dyn Stream>, Key), Failure> {
         for key in self.keyring.offered(&target.name) {
             let socket = connect(&self.resolver, target).await?;
             tune(&socket)?;
@@ -180,8 +181,8 @@ impl Credentials {
                 Err(Failure::WrongSecret) => {}
                 Err(failure) => return Err(failure),
                 Ok(stream) => {
-                    self.keyring.note_accepted(&target.name, key);
-                    return Ok(stream);
+                    self.keyring.note_accepted(&target.name, key.clone());
+                    return Ok((stream, key));
                 }
             }
         }

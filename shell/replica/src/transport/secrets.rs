@@ -135,6 +135,10 @@ impl Keyring {
         lock(&self.peers).get(member).is_some_and(Peer::is_old)
     }
 
+    pub(super) fn has(&self, key: &Key) -> bool {
+        self.secrets.borrow().all().any(|known| known == key)
+    }
+
     /// Returns once a key is no longer accepted.
     pub(super) async fn await_withdrawal(&self, key: &Key) {
         let mut secrets = self.secrets.subscribe();

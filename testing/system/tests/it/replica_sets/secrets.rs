@@ -184,6 +184,28 @@ fn the_secret_changes_member_by_member_without_an_outage() {
 }
 
 #[test]
+fn a_leader_that_completes_a_change_of_the_secret_alone_is_cut_off() {
+    let mut set = ReplicaSet::new();
+    for name in FOUNDERS {
+        configure(&set, name, &with_only(SECRET));
+        start_configured(&mut set, name);
+    }
+    set.await_healthy();
+    set.hand_over_to("a");
+
+    let both = format!("{}replication.previous_secret = '{SECRET}'\n", with_only(NEW_SECRET));
+    configure(&set, "a", &both);
+    set.done("a", "config reload");
+    configure(&set, "a", &with_only(NEW_SECRET));
+    set.signal("a", Signal::HUP);
+
+    set.await_alarm("a", "replica-no-majority", "another replication.secret");
+    await_that("the refusal of clients", || !set.takes_clients("a"));
+    await_that("a take-over", || set.takes_clients("b") && set.report("b")["leader"] != "a");
+    set.send("b", "served");
+}
+
+#[test]
 fn a_reload_that_drops_the_secret_in_force_is_refused() {
     let mut set = ReplicaSet::new();
     for name in FOUNDERS {
