@@ -29,6 +29,8 @@ use std::time::Duration;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::Instant;
 
+/// The pause before a copy that has filled the disk is tried again.
+const FULL_DISK_PAUSE: Duration = Duration::from_secs(1);
 /// One chunk is on its way at a time, which leaves a slow link to the heartbeats in between.
 pub(crate) const CHUNK_BYTES: u32 = 256 << 10;
 /// A file is flushed after this many bytes, so that a slow disk slows the copy down, and not the log.
@@ -185,10 +187,14 @@ pub(crate) async fn install(
         local.change(|state| state.offered_users = users);
 
         let copied = copy_files(local, source, manifest).await;
-        copied.inspect_err(|error| {
+        if let Err(error) = copied {
             let leader = &leader.name;
             tracing::warn!("cannot copy the journal from member {leader}: {error}; trying again");
-        })?;
+            if error.kind() == io::ErrorKind::StorageFull {
+                tokio::time::sleep(FULL_DISK_PAUSE).await;
+            }
+            return Err(error);
+        }
         let adopt = move |mirror: &Mirror| {
             mirror.history.adopt(terms);
             Ok(())

@@ -42,6 +42,7 @@ mod tenure;
 mod tests;
 mod timing;
 mod transport;
+mod upgrade;
 mod verify;
 mod voters;
 

@@ -158,11 +158,13 @@ impl Peers {
         let is_known_duplicate = peer.duplicates.contains_key(&caller.run);
         peer.note_caller(caller.run, address);
 
+        let is_voting = |status: &Status| status.details.as_ref().map(|details| details.is_voting);
         let is_news = match &peer.contact {
             Contact::Answered(known) if known.run != caller.run => !is_known_duplicate,
             Contact::Answered(known) => {
                 known.serving_term() != caller.serving_term()
                     || known.is_stopping() != caller.is_stopping()
+                    || is_voting(known) != is_voting(caller)
             }
             Contact::None | Contact::Silent(_) => true,
             Contact::Refused(_) => false,

@@ -7,6 +7,7 @@ use crate::members::{MemberAddress, Members};
 use crate::peers::Contact;
 use crate::storage::Storage;
 use crate::transport::message::{Stage, Standing, Status};
+use crate::upgrade;
 use openraft::async_runtime::watch::WatchReceiver;
 use packhorse_consensus::types::ReplicaId;
 use std::collections::BTreeSet;
@@ -134,12 +135,23 @@ pub(crate) fn report(local: &Local) -> Report {
     }
     add_lag(local, &mut members);
 
+    let statuses = Vec::from_iter(
+        contacts
+            .iter()
+            .filter_map(|(_, contact)| status_of(contact)),
+    );
+    let too_old = statuses
+        .iter()
+        .filter(|status| upgrade::is_too_old(local, status.journal_format));
+    let too_old = Vec::from_iter(too_old.map(|status| status.name.as_str()));
+
     let mut voting: usize = 0;
-    let mut voting_with_space: usize = 0;
+    let mut dependable: usize = 0;
     for member in &members {
         if matches!(member.role, Role::Leader | Role::Follower) {
             voting += 1;
-            voting_with_space += usize::from(!member.is_low_on_space);
+            let is_too_old = too_old.contains(&member.member.name.as_str());
+            dependable += usize::from(!member.is_low_on_space && !is_too_old);
         }
     }
 
@@ -151,18 +163,15 @@ pub(crate) fn report(local: &Local) -> Report {
         name: own.name,
         leader,
         term: metrics.map_or(0, |metrics| metrics.current_term),
-        tolerated_failures: voting_with_space.saturating_sub(majority),
+        tolerated_failures: dependable.saturating_sub(majority),
         members,
         alarms: Vec::new(),
     };
     let view = alarms::View {
         local,
         report: &report,
-        statuses: Vec::from_iter(
-            contacts
-                .iter()
-                .filter_map(|(_, contact)| status_of(contact)),
-        ),
+        statuses,
+        too_old,
         has_majority,
         watermark,
     };

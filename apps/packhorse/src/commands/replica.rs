@@ -28,7 +28,7 @@ const RECOVERY_CONSEQUENCES: &str = "\
 What only the lost members had may be missing: messages, acknowledgements and XA decisions, even if they were confirmed.
 A recovered directory counts as a restored backup. Start it without --replicas as a single broker, or found a new set \
 with --replicas and two empty members.
-The old members must never be started again with their data.";
+The old members must never be started again with their data, unless this directory is a copy of a set that goes on.";
 
 #[derive(Subcommand)]
 pub(crate) enum Verb {

@@ -10,7 +10,7 @@ use crate::restore::Restorer;
 use crate::tenure::{Tenure, proposer};
 use crate::timing::Timing;
 use crate::transport::message::Stage;
-use crate::voters;
+use crate::{upgrade, voters};
 use openraft::Instant as _;
 use openraft::LogIdOptionExt;
 use packhorse_consensus::types::{Metrics, ReplicaId, random};
@@ -155,6 +155,7 @@ impl Leadership {
                 && !self.local.with(|state| state.stalled.contains(&other.name))
                 && is_voter(metrics, other.standing.replica())
                 && self.local.peers.is_fresh(&other.name)
+                && !upgrade::is_too_old(&self.local, other.journal_format)
         }));
 
         successors.sort_by_key(|other| {
@@ -201,7 +202,7 @@ impl Leadership {
         if has_lost_tenure || self.local.with(|state| state.suspicion.is_some()) {
             return successors.first().copied();
         }
-        if self.can_majority_read_journal(metrics, others) {
+        if self.may_write_current_format(metrics, others) {
             return None;
         }
 
@@ -209,18 +210,19 @@ impl Leadership {
         older.find(|other| other.journal_format < packhorse_journal::FORMAT)
     }
 
-    fn can_majority_read_journal(&self, metrics: &Metrics, others: &[OtherMember]) -> bool {
+    fn may_write_current_format(&self, metrics: &Metrics, others: &[OtherMember]) -> bool {
         let readers = others.iter().filter(|other| {
             other.journal_format >= packhorse_journal::FORMAT
                 && is_voter(metrics, other.standing.replica())
         });
         (readers.count() + 1) * 2 > count_voters(metrics)
+            || upgrade::has_current_format(&self.local)
     }
 
     fn may_begin_tenure(&self, metrics: &Metrics, others: &[OtherMember]) -> bool {
         self.used_term < Some(metrics.current_term)
             && count_voters(metrics) >= Members::MIN
-            && self.can_majority_read_journal(metrics, others)
+            && self.may_write_current_format(metrics, others)
             && self.local.storage().mirror.value(Key::Successor).is_none()
     }
 

@@ -43,6 +43,8 @@ impl Readiness {
                 state.is_duplicate = is_duplicate;
                 state.voters = voters;
             });
+            // An operator who sees this member ready may stop the leader at once.
+            local.peers.announce();
         }
     }
 

@@ -17,6 +17,8 @@ pub(super) struct View<'a> {
     pub(super) report: &'a Report,
     /// Of this member, and of the others that answer.
     pub(super) statuses: Vec<&'a Status>,
+    /// The members whose release cannot open the journal.
+    pub(super) too_old: Vec<&'a str>,
     pub(super) has_majority: bool,
     /// The free space that the leader requires.
     pub(super) watermark: u64,
@@ -91,7 +93,9 @@ impl View<'_> {
             return None;
         }
 
-        let consequence = if self.has_majority {
+        let consequence = if report.leader.is_none() {
+            "no client is served until a leader is elected, which needs a majority whose disks take writes".into()
+        } else if self.has_majority {
             let tolerated = report.tolerated_failures;
             format!("further failures that the set tolerates: {tolerated}")
         } else {
@@ -107,6 +111,9 @@ impl View<'_> {
             let name = &member.member.name;
             missing.push(match (&member.problem, member.role) {
                 (Some(problem), _) => format!("member {name} is unreachable ({problem})"),
+                (None, _) if self.too_old.contains(&name.as_str()) => {
+                    format!("member {name} runs a release that cannot open the journal (upgrade it)")
+                }
                 (None, Role::CatchingUp) if stalled.contains(name) => {
                     format!("member {name} is catching up (it is copying files, or its disk is full or stuck)")
                 }
@@ -128,6 +135,16 @@ impl View<'_> {
             let text = "the set cannot heal by itself, because no member has a copy; stop all members, and restore a backup";
             return self.are_all_copying().then(|| text.into());
         };
+
+        if details
+            .receiver_run
+            .is_some_and(|run| run != self.local.run)
+        {
+            let name = &self.report.name;
+            return Some(format!(
+                "member {survivor} reaches another process as member {name}; if this one runs on a copy of its directory, stop it"
+            ));
+        }
 
         let mut lost = Vec::new();
         for status in &self.statuses {

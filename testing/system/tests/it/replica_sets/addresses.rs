@@ -57,6 +57,7 @@ fn lose_member() -> (ReplicaSet, String) {
     set.hand_over_to("a");
     set.send("a", "before");
     set.wipe("c");
+    set.await_alarm("a", "replica-degraded", "member c is unreachable");
 
     let address = set.ports[SPARE].replication.address();
     set.listed.insert("c", address);

@@ -1,6 +1,6 @@
 //! Confirmed messages survive the loss of the leader, and nothing is confirmed without a majority.
 
-use super::fixture::{FOUNDERS, ReplicaSet, SECOND_SPARE, SPARE, await_some};
+use super::fixture::{await_that, FOUNDERS, ReplicaSet, SECOND_SPARE, SPARE, await_some};
 use crate::cluster_view::has;
 use packhorse_amqp091::{Method, Table, Value};
 use packhorse_amqp091_client::{Client, Login, Publish};
@@ -285,6 +285,7 @@ fn a_rolling_restart_that_follows_readiness_changes_the_leader_at_most_twice() {
         sent.push(name);
 
         set.start(name);
+        await_that("its readiness", || set.is_ready(name));
         leaders.push(set.await_leader());
     }
 

@@ -40,6 +40,7 @@ const UNRECORDED: &[&str] = &[
     "POST /replicas/members",
     "DELETE /replicas/members/{name}",
     "POST /replicas/hand-over",
+    "POST /replicas/skip-damage",
     "POST /replicas/dissolve",
     // Its answer reports the progress of work that it has just begun.
     "POST /cluster/drain",
