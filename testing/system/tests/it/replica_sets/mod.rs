@@ -20,4 +20,5 @@ mod restores;
 mod secrets;
 mod settings;
 mod take_over;
+mod upgrade;
 mod uploads;
