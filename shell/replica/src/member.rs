@@ -334,11 +334,13 @@ impl Member {
         runtime.block_on(reload::reload_others(&self.local))
     }
 
-    /// Returns whether `secrets` include the current one, or no other member accepts that.
+    /// Returns whether `secrets` include the current one, or the other members refuse that.
     pub fn may_switch_to(&self, secrets: &Secrets) -> bool {
-        let mut contacts = self.local.peers.contacts().into_iter();
-        let is_accepted = contacts.any(|(_, contact)| matches!(contact, Contact::Answered(_)));
-        !is_accepted || self.local.credentials.keyring.is_continued_by(secrets)
+        let contacts = self.local.peers.contacts();
+        let any = |is: fn(&Contact) -> bool| contacts.iter().any(|(_, contact)| is(contact));
+        let is_refused = any(|contact| matches!(contact, Contact::Refused(_)))
+            && !any(|contact| matches!(contact, Contact::Answered(_)));
+        is_refused || self.local.credentials.keyring.is_continued_by(secrets)
     }
 
     /// Replaces [`Options::secrets`] and [`Options::settings`].

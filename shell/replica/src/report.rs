@@ -47,6 +47,8 @@ pub struct MemberReport {
     pub is_low_on_space: bool,
     /// That is less than it would require itself as the leader.
     pub lacks_space_to_lead: bool,
+    /// Its release cannot open the journal.
+    pub is_too_old: bool,
     /// Why it is unreachable.
     pub problem: Option<String>,
 }
@@ -131,6 +133,10 @@ pub(crate) fn report(local: &Local) -> Report {
         if described.role == Role::Follower && is_behind {
             described.role = Role::CatchingUp;
         }
+
+        let status = contact.and_then(|(_, contact)| status_of(contact));
+        described.is_too_old =
+            status.is_some_and(|status| upgrade::is_too_old(local, status.journal_format));
         members.push(described);
     }
     add_lag(local, &mut members);
@@ -140,18 +146,13 @@ pub(crate) fn report(local: &Local) -> Report {
             .iter()
             .filter_map(|(_, contact)| status_of(contact)),
     );
-    let too_old = statuses
-        .iter()
-        .filter(|status| upgrade::is_too_old(local, status.journal_format));
-    let too_old = Vec::from_iter(too_old.map(|status| status.name.as_str()));
 
     let mut voting: usize = 0;
     let mut dependable: usize = 0;
     for member in &members {
         if matches!(member.role, Role::Leader | Role::Follower) {
             voting += 1;
-            let is_too_old = too_old.contains(&member.member.name.as_str());
-            dependable += usize::from(!member.is_low_on_space && !is_too_old);
+            dependable += usize::from(!member.is_low_on_space && !member.is_too_old);
         }
     }
 
@@ -171,7 +172,6 @@ pub(crate) fn report(local: &Local) -> Report {
         local,
         report: &report,
         statuses,
-        too_old,
         has_majority,
         watermark,
     };
@@ -262,6 +262,7 @@ fn describe(
         free_bytes,
         is_low_on_space: free_bytes.is_some_and(|free| free < watermark),
         lacks_space_to_lead: joined.is_some_and(|standing| standing.lacks_space_to_lead()),
+        is_too_old: false,
         problem: standing.err(),
     }
 }

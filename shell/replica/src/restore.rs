@@ -242,7 +242,12 @@ async fn restore_from(
 
         if let Some(bytes) = content.into_bytes(length) {
             let restore = move |mirror: &Mirror| mirror.restore(number, offset, &bytes);
-            if with_mirror(local, restore).await? {
+            let restored = with_mirror(local, restore).await;
+            // A leader whose disk takes no repair makes way for a member that has the pages.
+            if restored.is_err() {
+                local.change(|state| state.has_served_damage |= state.serving_term.is_some());
+            }
+            if restored? {
                 log_repair(number, offset, length);
             }
         }

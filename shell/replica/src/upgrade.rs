@@ -2,9 +2,9 @@
 
 use crate::change::Path;
 use crate::local::Local;
-use packhorse_journal::{FORMAT, FileName, Slot};
+use packhorse_journal::{FORMAT, FileName};
 
-/// Where the header of a checkpoint has its format, in every release.
+/// Where the header of a segment has its format, in every release.
 const FORMAT_OFFSET: u64 = 8;
 
 /// Returns whether a member that reads formats up to `newest` would exit if it were elected.
@@ -18,9 +18,15 @@ pub(crate) fn has_current_format(local: &Local) -> bool {
         return false;
     };
 
-    [Slot::A, Slot::B].into_iter().any(|slot| {
-        let file = storage.mirror.file(&Path::from(FileName::Checkpoint(slot)));
-        let read = file.and_then(|file| storage.mirror.read(file.number, FORMAT_OFFSET, 4).ok());
-        read.is_some_and(|read| read.is_intact && *read.bytes == FORMAT.to_le_bytes())
+    // Each run begins a segment. The very last one may not have its header yet.
+    let segments = Path::from(FileName::Segment(0))..=Path::from(FileName::Segment(99_999_999));
+    let newest = storage.mirror.with(|manifest| {
+        let files = manifest.files.range(segments).rev().take(2);
+        Vec::from_iter(files.map(|(_, file)| file.number))
+    });
+
+    newest.into_iter().any(|number| {
+        let read = storage.mirror.read(number, FORMAT_OFFSET, 4);
+        read.is_ok_and(|read| read.is_intact && *read.bytes == FORMAT.to_le_bytes())
     })
 }

@@ -239,6 +239,7 @@ mod tests {
         let first = history_of(&disk, &[1, 2, 2], "").terms();
         assert_eq!(history_of(&disk, &[1, 2], "").terms(), first);
 
+        disk.sync(Name::History).unwrap();
         disk.flip_bit(Name::History, 3);
         assert_eq!(History::open(disk).terms(), first[1..]);
     }

@@ -415,6 +415,7 @@ impl Leadership {
             let wanted = others.iter().find(|other| {
                 Some(&other.name) == successor.as_ref()
                     && is_voter(metrics, other.standing.replica())
+                    && !upgrade::is_too_old(&self.local, other.journal_format)
             });
             self.transfer_to(wanted.unwrap_or(successors[0])).await?;
         }

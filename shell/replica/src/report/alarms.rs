@@ -17,8 +17,6 @@ pub(super) struct View<'a> {
     pub(super) report: &'a Report,
     /// Of this member, and of the others that answer.
     pub(super) statuses: Vec<&'a Status>,
-    /// The members whose release cannot open the journal.
-    pub(super) too_old: Vec<&'a str>,
     pub(super) has_majority: bool,
     /// The free space that the leader requires.
     pub(super) watermark: u64,
@@ -111,7 +109,7 @@ impl View<'_> {
             let name = &member.member.name;
             missing.push(match (&member.problem, member.role) {
                 (Some(problem), _) => format!("member {name} is unreachable ({problem})"),
-                (None, _) if self.too_old.contains(&name.as_str()) => {
+                (None, _) if member.is_too_old => {
                     format!("member {name} runs a release that cannot open the journal (upgrade it)")
                 }
                 (None, Role::CatchingUp) if stalled.contains(name) => {
@@ -242,9 +240,12 @@ impl View<'_> {
     }
 
     fn small_disks(&self) -> Option<Alarm> {
-        let (_, details) = self
-            .details()
-            .max_by_key(|(_, details)| details.last_entry)?;
+        let (_, details) = self.details().max_by_key(|(name, details)| {
+            (
+                self.report.leader.as_deref() == Some(*name),
+                details.last_entry,
+            )
+        })?;
 
         let is_catching_up = |name: &str| {
             let mut members = self.report.members.iter();

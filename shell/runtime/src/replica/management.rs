@@ -124,8 +124,19 @@ fn check_successor(report: &Report, name: Option<&str>) -> Result<(), String> {
         ));
     }
 
+    if let Some(chosen) = chosen
+        && chosen.is_too_old
+    {
+        let name = &chosen.member.name;
+        return Err(format!(
+            "member {name} runs a release that cannot open the journal; upgrade it"
+        ));
+    }
+
     let can_take_over = |other: &MemberReport| {
-        other.role == Role::Follower && name.is_none_or(|name| name == other.member.name)
+        other.role == Role::Follower
+            && !other.is_too_old
+            && name.is_none_or(|name| name == other.member.name)
     };
     if report.members.iter().any(can_take_over) {
         return Ok(());

@@ -178,6 +178,7 @@ fn the_secret_changes_member_by_member_without_an_outage() {
     assert!(!set.takes_clients("c"));
 
     // A secret that nobody accepts can be corrected at once.
+    set.await_alarm("c", "replica-no-majority", "another replication.secret");
     configure(&set, "c", &with_only(NEW_SECRET));
     set.signal("c", Signal::HUP);
     set.await_healthy();

@@ -22,6 +22,8 @@ fn an_upgraded_set_keeps_its_leadership_with_a_node_of_the_latest_release() {
 
     set.await_alarm("a", "replica-degraded", "cannot open the journal");
     assert_eq!(set.report("a")["tolerated_failures"], 0);
+    let refused = set.run("a", "replica hand-over --to c");
+    assert_eq!(refused.status.code(), Some(1), "{refused:?}");
 
     // Only "b" can read the journal, although that is no majority.
     set.await_identical_copies();
