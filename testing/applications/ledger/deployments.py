@@ -498,7 +498,10 @@ class ReplicaSet(ThreeNodes):
         time.sleep(random.uniform(0, LONGEST_ABSENCE_SECONDS))
         self.upgraded.append(member)
         self.launch(member)
-        self.await_operator(operator, member, asked=random.choice(self.members))
+        # The status of an older release counts a member as soon as it answers.
+        is_upgrade = self.setup.first_binary != self.setup.binary
+        asked = random.choice(self.upgraded if is_upgrade else self.members)
+        self.await_operator(operator, member, asked)
 
         if not restart.remaining:
             self.end_rolling_restart(restart)
@@ -516,7 +519,9 @@ class ReplicaSet(ThreeNodes):
 
         role = read_own_role(member)
         if role not in (LEADER, FOLLOWER):
-            raise Failure(f"{operator.signal} was good while {member.name} was {role}")
+            raise Failure(
+                f"{operator.signal} was good while {member.name} was {role}, asking {asked.name}"
+            )
         if member not in self.serving:
             self.route([*self.serving, member])
 
