@@ -7,6 +7,7 @@ pub use forward::{decode_answer, encode_answer, merge_page};
 
 use crate::command::{Command, Reply};
 use crate::mail::{Body, ClusterMail, LinksMail};
+pub use crate::options::Protocol;
 use crate::options::{DialTls, HostPort};
 use packhorse_access::{Access, Attempt, Verdict};
 use packhorse_catalog::log::LogEvent;
@@ -23,30 +24,6 @@ pub struct Endpoint {
     pub local: String,
     /// Both ends are loopback addresses: logins without a user are allowed.
     pub loopback: bool,
-}
-
-/// The messaging protocol of a listener.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
-pub enum Protocol {
-    /// AMQP 1.0.
-    #[default]
-    Amqp10,
-    /// The protocol of ActiveMQ Classic.
-    OpenWire,
-    /// STOMP 1.0 to 1.2.
-    Stomp,
-}
-
-impl Protocol {
-    /// Returns the name for messages to operators.
-    pub fn name(self) -> &'static str {
-        match self {
-            Protocol::Amqp10 => "AMQP",
-            Protocol::OpenWire => "OpenWire",
-            Protocol::Stomp => "STOMP",
-        }
-    }
 }
 
 /// What a listener has established about a connection. The default describes AMQP over plain TCP.

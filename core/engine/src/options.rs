@@ -6,7 +6,7 @@ mod prefixes;
 
 pub use network::{
     Bridge, BridgeDirection, BridgeMode, BridgeProtocol, Cluster, DialTls, FailoverServer,
-    HostPort, LaneOptions, NetworkOptions, ReplicaSetOptions, RestoreOptions, Secret,
+    HostPort, LaneOptions, NetworkOptions, Protocol, ReplicaSetOptions, RestoreOptions, Secret,
 };
 
 pub use packhorse_queue::Window;

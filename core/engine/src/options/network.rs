@@ -412,6 +412,30 @@ pub struct ReplicaSetOptions {
     pub core_failover: bool,
 }
 
+/// The messaging protocol of a listener.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Protocol {
+    /// AMQP 1.0.
+    #[default]
+    Amqp10,
+    /// The protocol of ActiveMQ Classic.
+    OpenWire,
+    /// STOMP 1.0 to 1.2.
+    Stomp,
+}
+
+impl Protocol {
+    /// Returns the name for messages to operators.
+    pub fn name(self) -> &'static str {
+        match self {
+            Protocol::Amqp10 => "AMQP",
+            Protocol::OpenWire => "OpenWire",
+            Protocol::Stomp => "STOMP",
+        }
+    }
+}
+
 /// The listener of another broker, to which clients can fail over. A client is told only of the
 /// listeners that match its own use of TLS.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -421,7 +445,7 @@ pub struct FailoverServer {
     #[doc(hidden)]
     pub tls: bool,
     /// A listener for AMQP also serves Core.
-    pub protocol: crate::io::Protocol,
+    pub protocol: Protocol,
     /// The member of a replica set that has the listener.
     pub member: Option<String>,
     /// An operator has set the address. Otherwise clients may be unable to reach it.
@@ -434,7 +458,7 @@ impl FailoverServer {
         FailoverServer {
             address,
             tls,
-            protocol: crate::io::Protocol::Amqp10,
+            protocol: Protocol::Amqp10,
             member: None,
             is_advertised: true,
         }

@@ -194,7 +194,10 @@ fn a_leader_that_completes_a_change_of_the_secret_alone_is_cut_off() {
     set.await_healthy();
     set.hand_over_to("a");
 
-    let both = format!("{}replication.previous_secret = '{SECRET}'\n", with_only(NEW_SECRET));
+    let both = format!(
+        "{}replication.previous_secret = '{SECRET}'\n",
+        with_only(NEW_SECRET)
+    );
     configure(&set, "a", &both);
     set.done("a", "config reload");
     configure(&set, "a", &with_only(NEW_SECRET));
@@ -202,7 +205,9 @@ fn a_leader_that_completes_a_change_of_the_secret_alone_is_cut_off() {
 
     set.await_alarm("a", "replica-no-majority", "another replication.secret");
     await_that("the refusal of clients", || !set.takes_clients("a"));
-    await_that("a take-over", || set.takes_clients("b") && set.report("b")["leader"] != "a");
+    await_that("a take-over", || {
+        set.takes_clients("b") && set.report("b")["leader"] != "a"
+    });
     set.send("b", "served");
 }
 

@@ -1,6 +1,6 @@
 //! Confirmed messages survive the loss of the leader, and nothing is confirmed without a majority.
 
-use super::fixture::{await_that, FOUNDERS, ReplicaSet, SECOND_SPARE, SPARE, await_some};
+use super::fixture::{FOUNDERS, ReplicaSet, SECOND_SPARE, SPARE, await_some, await_that};
 use crate::cluster_view::has;
 use packhorse_amqp091::{Method, Table, Value};
 use packhorse_amqp091_client::{Client, Login, Publish};

@@ -17,7 +17,11 @@ fn an_upgraded_set_keeps_its_leadership_with_a_node_of_the_latest_release() {
     let current = set.serve("c");
     let mut older = Command::new(released);
     older.args(current.get_args());
-    older.envs(current.get_envs().filter_map(|(key, value)| Some((key, value?))));
+    older.envs(
+        current
+            .get_envs()
+            .filter_map(|(key, value)| Some((key, value?))),
+    );
     set.spawn("c", &mut older);
 
     set.await_alarm("a", "replica-degraded", "cannot open the journal");
