@@ -65,7 +65,10 @@ pub(crate) fn explain_missing_leader(router: Router, node: Arc<Node>) -> Router 
 async fn explain(State(node): State<Arc<Node>>, request: Request, next: Next) -> Response {
     let path = request.uri().path();
     let is_console = path == "/" || path.starts_with("/console");
-    let Some(set) = node.replica_set().filter(|_| is_console) else {
+    if !is_console {
+        return next.run(request).await;
+    }
+    let Some(set) = node.replica_set() else {
         return next.run(request).await;
     };
 

@@ -101,9 +101,10 @@ async fn serve(local: &Local, mut relay: Relay) -> io::Result<()> {
     };
 
     let descriptor = local.relays.descriptors.try_acquire();
-    let recipient = local.relays.recipient.get();
-    let answer = match recipient.filter(|_| local.with(|state| state.serves().is_some())) {
+    let is_serving = local.with(|state| state.serves().is_some());
+    let answer = match local.relays.recipient.get() {
         None => NOT_SERVING,
+        Some(_) if !is_serving => NOT_SERVING,
         Some(_) if descriptor.is_err() => TOO_MANY,
         Some(recipient) => match recipient(client) {
             Ok(()) => ACCEPTED,

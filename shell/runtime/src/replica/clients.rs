@@ -113,7 +113,11 @@ fn client_addresses(
 
     // The listeners for all protocols may have taken the place of those for AMQP.
     let has_auto = !settings.list("auto.listen").is_empty();
-    let openwire = choose([OPENWIRE, "auto"]).or(plain.filter(|_| has_auto));
+    let mut openwire = choose([OPENWIRE, "auto"]);
+    if has_auto {
+        openwire = openwire.or(plain);
+    }
+
     // Where ports are mapped, that of a further listener is unknown.
     let is_mapped = advertised
         .as_ref()
@@ -124,7 +128,9 @@ fn client_addresses(
                 .flatten()
                 .all(|listener| listener.port() != port)
         });
-    let openwire = openwire.filter(|_| !is_mapped || openwire == plain);
+    if is_mapped && openwire != plain {
+        openwire = None;
+    }
 
     let mut addresses = Vec::new();
     for (scheme, listener) in [(PLAIN, plain), (TLS, tls), (OPENWIRE, openwire)] {
@@ -147,7 +153,9 @@ fn client_addresses(
 
             let is_for_tls = url.tls || (tls.is_some() && plain.is_none());
             let mapped = if is_for_tls { tls } else { plain };
-            if let Some(port) = url.port.filter(|_| mapped == Some(listener)) {
+            if let Some(port) = url.port
+                && mapped == Some(listener)
+            {
                 address.port = port.into();
             }
         }
