@@ -36,7 +36,7 @@ pub(crate) enum Name {
     },
     /// See [`History`](crate::mirror::History).
     History,
-    /// See [`Reserve`](crate::mirror::Reserve).
+    /// See [`Reserve`](crate::reserve::Reserve).
     Reserve,
 }
 

@@ -34,6 +34,7 @@ mod relay;
 mod reload;
 mod replica;
 mod report;
+mod reserve;
 mod restore;
 mod stalls;
 mod storage;

@@ -12,6 +12,7 @@ pub(crate) use files::{Layout, LogFiles};
 pub(crate) use record::{Identity, Record, State};
 
 use crate::disk::{self, Disk};
+use crate::reserve::Reserve;
 use crate::{POISONED, lock};
 use entries::{Entries, Source};
 use packhorse_consensus::rollback::{Sighting, Watermark};
@@ -42,6 +43,7 @@ pub(crate) struct Log(Arc<Shared>);
 
 struct Shared {
     disk: Arc<dyn Disk>,
+    reserve: Arc<Reserve>,
     layout: Layout,
     was_repaired: bool,
     inner: Mutex<Inner>,
@@ -121,6 +123,7 @@ impl Log {
     /// `checkpoint`, which is the last one that the mirror has stored.
     pub(crate) fn open(
         disk: Arc<dyn Disk>,
+        reserve: Arc<Reserve>,
         layout: Layout,
         checkpoint: Option<EntryId>,
         on_failure: impl FnOnce(io::Error) + Send + 'static,
@@ -135,6 +138,7 @@ impl Log {
 
         let log = Log(Arc::new(Shared {
             disk,
+            reserve,
             layout,
             was_repaired: content.is_repaired,
             inner: Mutex::new(inner),
@@ -192,10 +196,8 @@ impl Log {
 
     fn write_all(&self, files: &mut LogFiles, mut records: &[Record]) -> io::Result<()> {
         while !records.is_empty() {
-            let locations = match files.append(records) {
-                Err(error) if disk::is_full(&error) && !self.pause_for_space() => continue,
-                result => result?,
-            };
+            // The files are allocated in advance, but grow for a large entry or an uncommitted tail.
+            let locations = self.retry_while_full(|| files.append(records))?;
 
             let mut inner = lock(&self.0.inner);
             for (record, location) in records.iter().zip(&locations) {
@@ -212,8 +214,33 @@ impl Log {
         Ok(())
     }
 
+    /// Repeats a write of the log or the mirror while it finds the disk full, until the log stops.
+    /// Each attempt gets a step of the reserve. Once that is used up, the member looks for obsolete files.
+    pub(crate) fn retry_while_full<T>(
+        &self,
+        mut write: impl FnMut() -> io::Result<T>,
+    ) -> io::Result<T> {
+        // The leader asks for the free space five times a second.
+        let await_leader = || {
+            for _ in 0..3 {
+                self.pause_for_space();
+            }
+        };
+
+        loop {
+            match write() {
+                Err(error) if disk::is_full(&error) => {
+                    if !self.0.reserve.release(await_leader) && self.pause_for_space() {
+                        return Err(error);
+                    }
+                }
+                result => return result,
+            }
+        }
+    }
+
     /// Waits a moment after a write has found the disk full. Returns whether the log has stopped.
-    pub(crate) fn pause_for_space(&self) -> bool {
+    fn pause_for_space(&self) -> bool {
         let inner = lock(&self.0.inner);
         let waited = self
             .0

@@ -61,7 +61,7 @@ fn apply(mirror: &Mirror, log: &Log, entry: &Entry) -> io::Result<()> {
         return Err(stopped());
     }
 
-    retry_while_full(mirror, log, || {
+    log.retry_while_full(|| {
         let result = mirror.apply(entry);
         if result.as_ref().is_err_and(disk::is_full) && mirror.backlog().has_unlinked {
             mirror.checkpoint()?;
@@ -69,30 +69,6 @@ fn apply(mirror: &Mirror, log: &Log, entry: &Entry) -> io::Result<()> {
         }
         result
     })
-}
-
-fn retry_while_full<T>(
-    mirror: &Mirror,
-    log: &Log,
-    action: impl Fn() -> io::Result<T>,
-) -> io::Result<T> {
-    // The leader asks for the free space five times a second.
-    let await_leader = || {
-        for _ in 0..3 {
-            log.pause_for_space();
-        }
-    };
-
-    loop {
-        match action() {
-            Err(error) if disk::is_full(&error) => {
-                if !mirror.reserve.release(await_leader) && log.pause_for_space() {
-                    return Err(error);
-                }
-            }
-            result => return result,
-        }
-    }
 }
 
 pub(crate) fn decode_manifest(bytes: Bytes) -> io::Result<Manifest> {
@@ -147,8 +123,7 @@ impl RaftStateMachine<Types> for StateMachine {
         let manifest = decode_manifest(bytes)?;
         let mirror = Arc::clone(&self.mirror);
         let log = self.log.clone();
-        spawn_blocking(move || retry_while_full(&mirror, &log, || mirror.install(manifest.clone())))
-            .await?
+        spawn_blocking(move || log.retry_while_full(|| mirror.install(manifest.clone()))).await?
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
@@ -167,6 +142,6 @@ impl RaftSnapshotBuilder<Types> for Checkpoint {
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let mirror = Arc::clone(&self.mirror);
         let log = self.log.clone();
-        spawn_blocking(move || retry_while_full(&mirror, &log, || mirror.checkpoint())).await?
+        spawn_blocking(move || log.retry_while_full(|| mirror.checkpoint())).await?
     }
 }

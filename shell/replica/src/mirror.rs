@@ -8,17 +8,16 @@
 mod files;
 mod history;
 mod manifest;
-mod reserve;
 mod slots;
 
 pub(crate) use files::{Checked, Files, PAGE_BYTES, checksums_length};
 pub(crate) use history::{History, Term};
 pub(crate) use manifest::{FileEntry, Manifest};
-pub(crate) use reserve::Reserve;
 pub(crate) use slots::Stored;
 
 use crate::change::{Change, Key, Numbered, Path};
 use crate::disk::{Disk, Name};
+use crate::reserve::Reserve;
 use crate::{POISONED, lock};
 use bytes::Bytes;
 use manifest::Replacement;
@@ -35,7 +34,7 @@ const UNKNOWN: u64 = u64::MAX;
 pub(crate) struct Mirror {
     files: Files,
     pub(crate) history: History,
-    pub(crate) reserve: Reserve,
+    pub(crate) reserve: Arc<Reserve>,
     state: Mutex<State>,
     /// Notified after each entry.
     applied: Condvar,
@@ -169,7 +168,7 @@ impl Mirror {
 
         let mirror = Mirror {
             history: History::open(Arc::clone(&disk)),
-            reserve: Reserve::new(Arc::clone(&disk)),
+            reserve: Arc::new(Reserve::new(Arc::clone(&disk))),
             files: Files::new(disk),
             state: Mutex::new(state),
             applied: Condvar::new(),

@@ -54,8 +54,17 @@ pub(crate) fn open_parts(
     let layout = layout(&**disk, log_bytes);
     let mirror = Mirror::open(Arc::clone(disk))?;
     let applied = mirror.with(|manifest| manifest.meta.last_log_id);
-    let (mut log, mut is_damaged) =
-        Log::open(Arc::clone(disk), layout, applied, on_failure.clone())?;
+    let open_log = |checkpoint| {
+        let reserve = Arc::clone(&mirror.reserve);
+        Log::open(
+            Arc::clone(disk),
+            reserve,
+            layout,
+            checkpoint,
+            on_failure.clone(),
+        )
+    };
+    let (mut log, mut is_damaged) = open_log(applied)?;
 
     // The mirror applies only flushed entries, and the log purges only after a checkpoint.
     let (purged, last) = log.with(|state| (state.purged, state.last));
@@ -68,7 +77,7 @@ pub(crate) fn open_parts(
     if has_gap || is_inverted {
         log.stop();
         remove_log(&**disk)?;
-        (log, _) = Log::open(Arc::clone(disk), layout, None, on_failure)?;
+        (log, _) = open_log(None)?;
         is_damaged = true;
     }
 

@@ -1,6 +1,7 @@
 //! Tests of the log and the mirror together, without Raft and without a network.
 
 mod copies;
+mod full_disk;
 mod power_cuts;
 mod store_contract;
 
@@ -107,7 +108,9 @@ impl StoreBuilder<Types, Log, StateMachine, StopsLog> for Builder {
     async fn build(&self) -> Result<(StopsLog, Log, StateMachine), StorageError<Types>> {
         let disk: Arc<dyn Disk> = Arc::new(SimulatedDisk::default());
         let mirror = Mirror::open(Arc::clone(&disk)).unwrap();
-        let (log, _) = Log::open(disk, SMALL_LOG, None, |error| panic!("{error}")).unwrap();
+        let reserve = Arc::clone(&mirror.reserve);
+        let (log, _) =
+            Log::open(disk, reserve, SMALL_LOG, None, |error| panic!("{error}")).unwrap();
 
         let machine = StateMachine::start(Arc::new(mirror), log.clone()).unwrap();
         Ok((StopsLog(log.clone()), log, machine))

@@ -23,6 +23,8 @@ struct State {
     changes: u64,
     /// The number of changes after which every further one fails.
     limit: Option<u64>,
+    /// A write beyond this total length finds the disk full.
+    capacity_bytes: Option<usize>,
 }
 
 impl SimulatedDisk {
@@ -57,6 +59,11 @@ impl SimulatedDisk {
             files,
             ..State::default()
         })))
+    }
+
+    pub(crate) fn leave_free(&self, bytes: usize) {
+        let mut state = lock(&self.0);
+        state.capacity_bytes = Some(state.used_bytes() + bytes);
     }
 
     pub(crate) fn flip_bit(&self, name: Name, offset: usize) {
@@ -99,6 +106,14 @@ fn mix(old: &[u8], new: &[u8], random: &mut Random) -> Vec<u8> {
 }
 
 impl State {
+    fn used_bytes(&self) -> usize {
+        self.files.values().map(Vec::len).sum()
+    }
+
+    fn free_bytes(&self) -> Option<usize> {
+        Some(self.capacity_bytes?.saturating_sub(self.used_bytes()))
+    }
+
     fn file(&mut self, name: Name) -> io::Result<&mut Vec<u8>> {
         self.files.get_mut(&name).ok_or(ErrorKind::NotFound.into())
     }
@@ -129,8 +144,12 @@ impl Disk for SimulatedDisk {
 
     fn write(&self, name: Name, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let mut state = self.begin_change()?;
+        let free_bytes = state.free_bytes();
         let file = state.file(name)?;
         let range = offset as usize..offset as usize + bytes.len();
+        if free_bytes.is_some_and(|free| range.end > file.len() + free) {
+            return Err(ErrorKind::StorageFull.into());
+        }
         extend_to(file, range.end);
         file[range].copy_from_slice(bytes);
         Ok(())
@@ -163,6 +182,10 @@ impl Disk for SimulatedDisk {
     }
 
     fn volume(&self) -> Option<Volume> {
-        None
+        let state = lock(&self.0);
+        Some(Volume {
+            total_bytes: state.capacity_bytes? as u64,
+            free_bytes: state.free_bytes()? as u64,
+        })
     }
 }

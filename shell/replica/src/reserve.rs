@@ -28,7 +28,7 @@ pub(crate) struct Reserve {
 }
 
 impl Reserve {
-    pub(super) fn new(disk: Arc<dyn Disk>) -> Reserve {
+    pub(crate) fn new(disk: Arc<dyn Disk>) -> Reserve {
         Reserve {
             disk,
             target_bytes: AtomicU64::new(0),
