@@ -21,7 +21,6 @@ mod error;
 mod event;
 mod fan_out;
 mod jsonl;
-mod released_names;
 mod report;
 mod scan;
 mod source;

@@ -7,7 +7,6 @@ mod lane;
 mod message;
 mod order_status;
 mod patterns;
-mod released_names;
 mod session;
 mod topics;
 
@@ -21,7 +20,6 @@ pub use lane::{
 pub use message::Transfer;
 pub use order_status::OrderReport;
 pub use patterns::Patterns;
-pub use released_names::*;
 pub use session::{Advert, Control, Hello, Member, QueueState, Terms};
 pub use topics::{Interest, NamedSubscription, Standing, SubscriberSet, TopicFrame};
 

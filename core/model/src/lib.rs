@@ -24,7 +24,6 @@ mod planted;
 mod policy;
 mod producer;
 mod recent;
-mod released_names;
 mod settings;
 pub mod sorted;
 mod temporary;
@@ -58,7 +57,6 @@ pub use policy::{
 };
 pub use producer::{DuplicateId, Identity, IdentityKey, Numbered, ProducerId};
 pub use recent::Recent;
-pub use released_names::*;
 pub use settings::{OnFull, QueueLimits, QueueSettings};
 pub use sorted::{SortedMap, SortedSet, sort_by, sort_by_key};
 pub use temporary::Temporary;

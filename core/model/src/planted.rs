@@ -158,11 +158,6 @@ mod choice {
     ];
 
     impl Planted {
-        /// The first 26 faults. See [`Planted::VARIANTS`].
-        pub const ALL: [Planted; 26] = *Planted::VARIANTS
-            .first_chunk()
-            .expect("there are more variants");
-
         /// All faults.
         pub const VARIANTS: &[Planted] = &{
             let mut all = [Planted::SkipFlush; TABLE.len()];

@@ -4,8 +4,8 @@ use packhorse_model::{Planted, choose_planted, planted};
 
 #[test]
 fn a_fault_happens_once_in_so_many_occasions_and_no_other_does() {
-    let none = [false; Planted::ALL.len()];
-    let all = || Planted::ALL.map(planted);
+    let none = vec![false; Planted::VARIANTS.len()];
+    let all = || Vec::from_iter(Planted::VARIANTS.iter().copied().map(planted));
     assert_eq!(all(), none);
     choose_planted(Some(Planted::SwapMessages), 3);
     let happened: [bool; 7] = std::array::from_fn(|_| planted(Planted::SwapMessages));
@@ -14,7 +14,7 @@ fn a_fault_happens_once_in_so_many_occasions_and_no_other_does() {
         choose_planted(Some(fault), 0);
         assert_eq!(
             all(),
-            Planted::ALL.map(|other| other == fault),
+            Vec::from_iter(Planted::VARIANTS.iter().map(|&other| other == fault)),
             "{}",
             fault.name()
         );

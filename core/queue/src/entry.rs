@@ -190,11 +190,6 @@ impl State {
 }
 
 impl Event {
-    /// The events other than those of lanes and timers. See [`Event::VARIANTS`].
-    pub const ALL: [Event; 21] = *Event::VARIANTS
-        .first_chunk()
-        .expect("there are more variants");
-
     /// All events.
     pub const VARIANTS: &[Event] = &[
         Event::Durable,

@@ -79,7 +79,6 @@ mod pending;
 mod planted;
 mod queue;
 mod rejected;
-mod released_names;
 pub mod relocate;
 mod retention;
 mod returns;
@@ -114,7 +113,6 @@ pub use options::{ConsumerOptions, Passive};
 pub use overdue::Overdue;
 pub use paging::Window;
 pub use queue::Queue;
-pub use released_names::*;
 pub use retention::{
     Actor, Keep, OutcomeKind, Remover, Retained, RetainedOutcome, RetentionChange, RetentionMut,
     RetentionRef, Section, mark_ttl, with_marked_ttl,

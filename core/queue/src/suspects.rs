@@ -37,13 +37,6 @@ pub const ISOLATION_US: u64 = 100_000;
 /// to cause one.
 pub const LONG_ISOLATION_US: u64 = 400_000;
 
-/// See [`ISOLATION_US`].
-#[deprecated(note = "use `ISOLATION_US`")]
-pub const PROBATION_US: u64 = ISOLATION_US;
-/// See [`LONG_ISOLATION_US`].
-#[deprecated(note = "use `LONG_ISOLATION_US`")]
-pub const LONG_PROBATION_US: u64 = LONG_ISOLATION_US;
-
 /// The time that the isolation periods of all consumers with credit share, in microseconds. Each
 /// consumer thus gets its turn even if all others are unresponsive. Invariant I9 allows one second,
 /// and the rest of that is left for flushes.

@@ -40,7 +40,6 @@ mod migration;
 mod op;
 mod outbox;
 mod page;
-mod released_names;
 mod retain;
 mod runs;
 mod transaction;
@@ -60,7 +59,6 @@ pub use migration::{Migration, Phase, Predecessor};
 pub use op::{Body, LargeOp, Op, Stored};
 pub use outbox::{OtherNode, OutboxEvent, OutboxRequest, OutboxRow};
 pub use page::{LoadEntries, LoadedEntries, RecoveredPage, Summary};
-pub use released_names::*;
 pub use retain::{Displaced, Retain, Shortfall};
 pub use runs::{Run, Runs};
 pub use transaction::{

@@ -45,7 +45,6 @@ mod ids;
 mod io;
 mod limits;
 mod memory;
-mod released_names;
 mod sessions;
 pub mod state;
 
@@ -60,5 +59,4 @@ pub use limits::{Config, Limit, Refusal};
 pub use memory::Completed;
 pub use packhorse_model::{Purpose, Resolution};
 pub use packhorse_store::{HeuristicOutcome as Heuristic, LostPart, PartTotals as Part};
-pub use released_names::*;
 pub use sessions::{SessionEffect, SessionInput, Sessions, SessionsConfig, TxStatus};

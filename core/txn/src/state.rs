@@ -459,9 +459,3 @@ pub fn transition(state: State, verb: Verb, facts: &Facts) -> Option<Step> {
         ) => stay(Code::Protocol),
     })
 }
-
-// Unlike a type alias, this lets a program import the variants.
-pub use self::CallerAssociation as Mine;
-
-// Unlike a type alias, this lets a program import the variants.
-pub use self::TransitionAction as Deed;

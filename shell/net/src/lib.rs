@@ -21,7 +21,6 @@ mod mailbox;
 mod proxy;
 mod reactor;
 mod read_size;
-mod released_names;
 mod transport;
 mod upgrade;
 
@@ -33,6 +32,5 @@ pub use machine::{Host, Machine};
 pub use mailbox::{Mailbox, Post, ShardPoll, shard_polls};
 pub use proxy::TrustedProxies;
 pub use reactor::{Limits, Reactor};
-pub use released_names::*;
 pub use transport::{Pipe, tune_socket};
 pub use upgrade::WebSocketOptions;
