@@ -8,7 +8,7 @@ use packhorse_model::{Planted, choose_planted};
 const VARIABLE: &str = "PACKHORSE_PLANTED";
 
 /// Each fault, and whether its feature is enabled.
-const FIXED: [(bool, Planted); Planted::VARIANTS.len()] = [
+const FIXED: [(bool, Planted); Planted::ALL.len()] = [
     (cfg!(feature = "planted-skip-flush"), Planted::SkipFlush),
     (
         cfg!(feature = "planted-confirm-early"),
@@ -115,7 +115,7 @@ const FIXED: [(bool, Planted); Planted::VARIANTS.len()] = [
 
 /// Returns the names of all faults.
 pub(crate) fn names() -> Vec<&'static str> {
-    Vec::from_iter(Planted::VARIANTS.iter().map(|fault| fault.name()))
+    Vec::from_iter(Planted::ALL.iter().map(|fault| fault.name()))
 }
 
 /// Activates the selected fault and announces it on standard error.

@@ -241,7 +241,7 @@ pub enum Reason {
 
 impl Reason {
     /// All reasons.
-    pub const VARIANTS: &[Reason] = &[
+    pub const ALL: &[Reason] = &[
         Reason::Rejected,
         Reason::DeliveryLimit,
         Reason::BrokerCrash,

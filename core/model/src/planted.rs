@@ -159,7 +159,7 @@ mod choice {
 
     impl Planted {
         /// All faults.
-        pub const VARIANTS: &[Planted] = &{
+        pub const ALL: &[Planted] = &{
             let mut all = [Planted::SkipFlush; TABLE.len()];
             let mut index = 0;
             while index < all.len() {
@@ -182,7 +182,7 @@ mod choice {
         /// The fault of this name.
         #[must_use]
         pub fn named(name: &str) -> Option<Planted> {
-            Planted::VARIANTS
+            Planted::ALL
                 .iter()
                 .copied()
                 .find(|fault| fault.name() == name)

@@ -4,17 +4,17 @@ use packhorse_model::{Planted, choose_planted, planted};
 
 #[test]
 fn a_fault_happens_once_in_so_many_occasions_and_no_other_does() {
-    let none = vec![false; Planted::VARIANTS.len()];
-    let all = || Vec::from_iter(Planted::VARIANTS.iter().copied().map(planted));
+    let none = vec![false; Planted::ALL.len()];
+    let all = || Vec::from_iter(Planted::ALL.iter().copied().map(planted));
     assert_eq!(all(), none);
     choose_planted(Some(Planted::SwapMessages), 3);
     let happened: [bool; 7] = std::array::from_fn(|_| planted(Planted::SwapMessages));
     assert_eq!(happened, [false, false, true, false, false, true, false]);
-    for &fault in Planted::VARIANTS {
+    for &fault in Planted::ALL {
         choose_planted(Some(fault), 0);
         assert_eq!(
             all(),
-            Vec::from_iter(Planted::VARIANTS.iter().map(|&other| other == fault)),
+            Vec::from_iter(Planted::ALL.iter().map(|&other| other == fault)),
             "{}",
             fault.name()
         );

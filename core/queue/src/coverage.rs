@@ -5,7 +5,7 @@ use crate::entry::{Event, State};
 use core::sync::atomic::{AtomicU64, Ordering};
 
 /// Pairs of a state and an event.
-pub const CELLS: usize = State::ALL.len() * Event::VARIANTS.len();
+pub const CELLS: usize = State::ALL.len() * Event::ALL.len();
 
 /// How often each transition has happened, indexed by [`cell`].
 pub type Counts = [u64; CELLS];
@@ -15,7 +15,7 @@ static COUNTS: [AtomicU64; CELLS] = [const { AtomicU64::new(0) }; CELLS];
 /// Returns the index of a transition in [`Counts`].
 #[must_use]
 pub fn cell(state: State, event: Event) -> usize {
-    state as usize * Event::VARIANTS.len() + event as usize
+    state as usize * Event::ALL.len() + event as usize
 }
 
 /// Counts one transition.

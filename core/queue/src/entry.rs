@@ -191,7 +191,7 @@ impl State {
 
 impl Event {
     /// All events.
-    pub const VARIANTS: &[Event] = &[
+    pub const ALL: &[Event] = &[
         Event::Durable,
         Event::Abandon,
         Event::Dispatch,

@@ -117,7 +117,7 @@ macro_rules! contract_tests {
             keyed_values_are_set_and_deleted, entries_are_loaded_by_range_and_level,
             a_retained_copy_keeps_its_head_and_outlives_its_queue, every_removal_is_atomic_with_its_copy,
             a_retained_copy_keeps_its_file,
-            a_retained_copy_moves_to_another_companion
+            a_retained_copy_moves_to_another_retention_queue
         }
     };
     (@ list $store:ty; $($rule:ident),+) => {

@@ -159,7 +159,7 @@ pub struct Shortfall {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Displaced {
     /// The retention queue that had them.
-    pub companion: QueueId,
+    pub retention_queue: QueueId,
     /// Covers their sequence numbers. Batches that were not durable may add others in this range.
     pub sequences: Range<Sequence>,
     /// Their number.

@@ -9,7 +9,7 @@ use packhorse_queue::coverage::counts;
 use packhorse_queue::entry::{Event, State};
 
 /// Number of (state, event) pairs.
-pub(crate) const CELLS: usize = State::ALL.len() * Event::VARIANTS.len();
+pub(crate) const CELLS: usize = State::ALL.len() * Event::ALL.len();
 
 type Counts = [u64; CELLS];
 

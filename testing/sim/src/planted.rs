@@ -191,7 +191,7 @@ pub fn planted(only: &[String], seeds: Option<u64>) -> Result<bool, String> {
     }
 
     let mut names = vec![NONE];
-    for &fault in Planted::VARIANTS {
+    for &fault in Planted::ALL {
         if !expected(fault).is_empty() {
             names.push(fault.name());
         }
@@ -292,7 +292,7 @@ fn run_child(name: &str, seeds: u64, row: &mut Row) -> Result<(), String> {
 pub fn plant(name: &str) -> Result<(), String> {
     let fault = Planted::named(name);
     if fault.is_none() && name != NONE {
-        let names = Vec::from_iter(Planted::VARIANTS.iter().map(|fault| fault.name())).join(", ");
+        let names = Vec::from_iter(Planted::ALL.iter().map(|fault| fault.name())).join(", ");
         return Err(format!("there is no fault {name}; there are {names}"));
     }
     choose_planted(fault, fault.map_or(1, one_in));
@@ -335,7 +335,7 @@ mod tests {
 
     #[test]
     fn each_invariant_has_a_fault_that_must_break_it() {
-        let all: BTreeSet<&str> = Planted::VARIANTS
+        let all: BTreeSet<&str> = Planted::ALL
             .iter()
             .copied()
             .flat_map(expected)
@@ -344,7 +344,7 @@ mod tests {
         for code in packhorse_history::Invariant::ALL.map(|invariant| invariant.code()) {
             assert!(all.contains(code), "no fault breaks {code}");
         }
-        assert!(Planted::VARIANTS.len() >= 14);
+        assert!(Planted::ALL.len() >= 14);
     }
 
     fn row(fault: &str, lines: &[&str]) -> Row {

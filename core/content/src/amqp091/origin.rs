@@ -35,9 +35,7 @@ pub fn recorded_origin(content: &[u8]) -> Option<DeadLetter> {
 
     let reason = text("reason")?;
     Some(DeadLetter {
-        reason: *Reason::VARIANTS
-            .iter()
-            .find(|known| known.as_str() == reason)?,
+        reason: *Reason::ALL.iter().find(|known| known.as_str() == reason)?,
         detail: text("detail")?.into(),
         address: QueueName::new(text("origin")?).ok()?,
         sequence: number("sequence")?.cast_unsigned(),

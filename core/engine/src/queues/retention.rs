@@ -346,10 +346,11 @@ impl Retention<'_> {
 
     /// Deducts retained messages that the store has deleted, if their list is on this shard.
     pub fn on_displaced(&mut self, displaced: &Displaced) {
-        let id = displaced.companion.source();
+        let id = displaced.retention_queue.source();
         let mut sections = Section::ALL.into_iter();
         if self.lists.get(id).is_some()
-            && let Some(section) = sections.find(|section| section.of(id) == displaced.companion)
+            && let Some(section) =
+                sections.find(|section| section.of(id) == displaced.retention_queue)
         {
             self.lists
                 .wake(self.cx, id)

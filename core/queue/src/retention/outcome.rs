@@ -52,12 +52,7 @@ impl OutcomeKind {
             OutcomeKind::Forwarded,
         ]
         .into_iter()
-        .chain(
-            Reason::VARIANTS
-                .iter()
-                .copied()
-                .map(OutcomeKind::DeadLettered),
-        )
+        .chain(Reason::ALL.iter().copied().map(OutcomeKind::DeadLettered))
         .chain(DiscardReason::ALL.map(OutcomeKind::Discarded))
         .find(|kind| kind.number() == number)
     }

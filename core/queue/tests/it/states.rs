@@ -121,11 +121,11 @@ fn every_pair_of_state_and_event_is_decided_as_the_table_says() {
     let rows: Vec<_> = lines.collect();
     assert_eq!(
         (rows.len(), columns.len()),
-        (State::ALL.len(), Event::VARIANTS.len())
+        (State::ALL.len(), Event::ALL.len())
     );
 
     for (r, state) in State::ALL.into_iter().enumerate() {
-        for (c, event) in Event::VARIANTS.iter().copied().enumerate() {
+        for (c, event) in Event::ALL.iter().copied().enumerate() {
             assert_eq!(
                 position(state, event),
                 (r, c),
@@ -190,7 +190,7 @@ fn page() -> String {
         writeln!(out, "    [*] --> {born:?}").unwrap();
     }
     for state in State::ALL {
-        for &event in Event::VARIANTS {
+        for &event in Event::ALL {
             let Ok(t) = transition(state, event) else {
                 continue;
             };
@@ -205,7 +205,7 @@ fn page() -> String {
 
     out.push_str("```\n\n| State | Event | Next state | Deliveries | Attempts | Record |\n|---|---|---|---|---|---|\n");
     for state in State::ALL {
-        for &event in Event::VARIANTS {
+        for &event in Event::ALL {
             let Ok(t) = transition(state, event) else {
                 continue;
             };

@@ -136,7 +136,7 @@ pub fn every_removal_is_atomic_with_its_copy<S: StoreUnderTest>(make: Make<'_, S
 }
 
 /// A copy keeps its body when it gets another outcome, in its retention queue or in another one.
-pub fn a_retained_copy_moves_to_another_companion<S: StoreUnderTest>(make: Make<'_, S>) {
+pub fn a_retained_copy_moves_to_another_retention_queue<S: StoreUnderTest>(make: Make<'_, S>) {
     let mut store = with_queues(make, 1);
     let undo = A.retention_queue(RetentionQueue::Undo);
     Build::default()

@@ -89,7 +89,7 @@ impl Conditions {
             .map(|state| keyword("state", state, &STATES))
             .collect::<Result<_, _>>()?;
 
-        let reasons: Vec<_> = Reason::VARIANTS
+        let reasons: Vec<_> = Reason::ALL
             .iter()
             .map(|reason| (reason.as_str(), reason.as_str()))
             .collect();

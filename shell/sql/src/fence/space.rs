@@ -263,7 +263,7 @@ impl Reclaimer {
 
         let column = |name: &str| row.get::<_, i64>(name) as u64;
         Ok(Some(Displaced {
-            companion: QueueId(retention_queue as u64),
+            retention_queue: QueueId(retention_queue as u64),
             sequences: first as u64..column("last") + 1,
             messages: column("messages"),
             bytes: column("bytes"),

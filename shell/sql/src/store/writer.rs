@@ -218,7 +218,11 @@ impl<'a> Writer<'a> {
             Write::Displaced(displaced) => {
                 if let Some(pages) = &mut self.ledger.pages {
                     let is_deleted = true;
-                    pages.note_touched(displaced.companion.0, displaced.sequences, is_deleted);
+                    pages.note_touched(
+                        displaced.retention_queue.0,
+                        displaced.sequences,
+                        is_deleted,
+                    );
                 }
             }
             Write::Outbox(update) => {

@@ -133,7 +133,7 @@ fn a_full_disk_spares_the_messages_of_a_running_restore() {
     let events = node.commit(restore(A, 0..10));
 
     let displaced = events.iter().filter_map(|event| match event {
-        Event::Displaced(displaced) => Some((displaced.companion, displaced.messages)),
+        Event::Displaced(displaced) => Some((displaced.retention_queue, displaced.messages)),
         _ => None,
     });
     assert_eq!(Vec::from_iter(displaced), [(undo_of(B), 100)]);

@@ -13,17 +13,14 @@ const HITS: u64 = 20;
 const SEEDS: u64 = 1_000;
 
 fn cell(state: State, event: Event) -> usize {
-    state as usize * Event::VARIANTS.len() + event as usize
+    state as usize * Event::ALL.len() + event as usize
 }
 
 /// Returns the (state, event) pairs that are valid entry transitions.
 fn pairs() -> Vec<(State, Event)> {
-    let all = State::ALL.into_iter().flat_map(|state| {
-        Event::VARIANTS
-            .iter()
-            .copied()
-            .map(move |event| (state, event))
-    });
+    let all = State::ALL
+        .into_iter()
+        .flat_map(|state| Event::ALL.iter().copied().map(move |event| (state, event)));
     all.filter(|(state, event)| transition(*state, *event).is_ok())
         .collect()
 }

@@ -354,7 +354,7 @@ fn whole_number<T: TryFrom<u64>>(json: &Json) -> Option<T> {
 
 fn dead_letter(json: &Json) -> Option<Box<DeadLetter>> {
     Some(Box::new(DeadLetter {
-        reason: *Reason::VARIANTS
+        reason: *Reason::ALL
             .iter()
             .find(|reason| json["reason"] == reason.as_str())?,
         detail: format!("{:.4096}", json["detail"].as_str().unwrap_or_default()),
