@@ -110,7 +110,7 @@ pub use packhorse_txn::state::State as TxState;
 pub use packhorse_txn::{Audit, OperatorAction, Part, Stats, View};
 #[doc(hidden)]
 pub use replay::fuzz as fuzz_replay;
-pub use shard::{ConnectionMove, Recovery, Shard};
+pub use shard::{ConnectionMove, RecoveryProgress, Shard};
 
 // The names that earlier releases have for renamed types.
 pub use packhorse_engine::command::{QueueStatistics as QueueFigures, TxStatistics as TxFigures};

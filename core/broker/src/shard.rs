@@ -51,7 +51,7 @@ const RECOVER_PAGE: usize = 4096;
 
 /// The progress of recovery.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Recovery {
+pub struct RecoveryProgress {
     /// The number of queues recovered so far, including those of other shards.
     pub queues: u64,
     /// The number of entries that this shard has recovered so far.
@@ -96,7 +96,7 @@ pub struct Shard<S> {
     connections: Connections,
     /// The connections whose sockets the shell has yet to pass on.
     moves: Vec<ConnectionMove>,
-    recovery: Recovery,
+    recovery: RecoveryProgress,
     phase: Phase,
     xa_clients: XaClients,
 }
@@ -152,7 +152,7 @@ impl<S: Store> Shard<S> {
             store_events: StoreEvents::default(),
             connections: Connections::new(id, seed),
             moves: Vec::new(),
-            recovery: Recovery::default(),
+            recovery: RecoveryProgress::default(),
             phase: Phase::Running,
             xa_clients: XaClients::default(),
         }
@@ -205,7 +205,7 @@ impl<S: Store> Shard<S> {
     }
 
     /// Recovers the next page of the store's content.
-    pub fn recover_step(&mut self, now: Now) -> Recovery {
+    pub fn recover_step(&mut self, now: Now) -> RecoveryProgress {
         let page = self.read_recovery_page();
         self.restore_page(page, now)
     }
@@ -217,7 +217,7 @@ impl<S: Store> Shard<S> {
         &mut self,
         now: Now,
         shared: impl FnOnce() -> SharedDefinitions,
-    ) -> Recovery {
+    ) -> RecoveryProgress {
         assert_ne!(self.id(), REGISTRY, "shard 0 recovers all definitions");
 
         let page = self.read_recovery_page();
@@ -234,7 +234,7 @@ impl<S: Store> Shard<S> {
         page
     }
 
-    fn restore_page(&mut self, page: Vec<Recovered>, now: Now) -> Recovery {
+    fn restore_page(&mut self, page: Vec<Recovered>, now: Now) -> RecoveryProgress {
         self.owners.cx.now = now;
         self.recovery
             .restore(&mut self.owners, &mut self.connections, page);

@@ -90,7 +90,7 @@ use packhorse_store::Meta;
 use paging::Paging;
 use publish::Publisher;
 use rates::Meters;
-use recovery::Recovery;
+use recovery::QueueRestorer;
 use requests::Requests;
 use retention::{Lists, Reply};
 use retired::Retired;
@@ -320,8 +320,8 @@ impl QueueSet {
     }
 
     /// Borrows what restoring the contents of queues needs.
-    pub fn recovery(&mut self) -> Recovery<'_> {
-        Recovery {
+    pub fn recovery(&mut self) -> QueueRestorer<'_> {
+        QueueRestorer {
             driver: &mut self.driver,
             memory: &mut self.memory,
             id_budget: &mut self.id_budget,

@@ -62,7 +62,7 @@ const CHECKED_BYTES: u64 = 256 << 20;
 const UNCONFIRMED_BYTES: u64 = 256 << 20;
 
 /// An opened journal.
-pub struct Recovery {
+pub struct OpenedJournal {
     /// The log, ready to run.
     pub log: Log,
     /// What the start found.
@@ -118,7 +118,7 @@ pub fn recover(
     disk: &mut dyn BlockingDisk,
     options: &Options,
     now: Now,
-) -> Result<Recovery, JournalError> {
+) -> Result<OpenedJournal, JournalError> {
     recover_with(
         disk,
         options,
@@ -142,7 +142,7 @@ pub fn recover_with(
     safeguards: Safeguards,
     now: Now,
     exit: UncleanExit,
-) -> Result<Recovery, JournalError> {
+) -> Result<OpenedJournal, JournalError> {
     recover_after(disk, options, safeguards, now, exit, None)
 }
 
@@ -157,7 +157,7 @@ pub fn recover_after(
     now: Now,
     exit: UncleanExit,
     predecessor: Option<Predecessor>,
-) -> Result<Recovery, JournalError> {
+) -> Result<OpenedJournal, JournalError> {
     if let Err(rule) = check_segment_bytes(options.segment_bytes) {
         panic!("the segment size {rule}, got {}", options.segment_bytes);
     }
@@ -417,7 +417,7 @@ pub fn recover_after(
         pages,
     });
     log.on_measured(volume, now.mono_us);
-    Ok(Recovery { log, report })
+    Ok(OpenedJournal { log, report })
 }
 
 /// What the checkpoint and the replay say about the segments of earlier runs.

@@ -57,7 +57,7 @@ pub use placement::{MovedLinks, Reservation};
 pub(crate) use producer::Files;
 pub use producer::{LARGE_FROM_BYTES, Producer, Publish, Published, Resumed};
 pub use qualified::is_wildcard_queue;
-pub use recovery::Recovery;
+pub use recovery::ClientRecovery;
 pub(crate) use settle::UNCONVERTIBLE;
 pub use settle::{Settlement, Settling};
 pub use spool::{Spool, SpoolReader};

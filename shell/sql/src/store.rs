@@ -34,7 +34,7 @@ use packhorse_store::{
     Recovered, Remember, Store, StoreStatus, Ticket, UncleanExit,
 };
 use reader::Reader;
-use recovered::{Recovery, ShardRecovery};
+use recovered::{RecoveredStore, ShardRecovery};
 use shared::{Shared, Wake};
 use space::Space;
 use std::sync::{Arc, mpsc};
@@ -148,7 +148,7 @@ impl SqlStore {
         };
 
         // The thread closes the channel without an answer if recovery fails.
-        let Ok((Recovery { shards, messages }, clock)) = opening.recv() else {
+        let Ok((RecoveredStore { shards, messages }, clock)) = opening.recv() else {
             shared.check()?;
             return Err(ErrorKind::Failed.error("recovery has stopped"));
         };
@@ -229,10 +229,10 @@ impl Tasks {
         writes: UnboundedReceiver<Write>,
         reads: UnboundedReceiver<(ShardId, Read)>,
         outbox: UnboundedReceiver<(Arc<str>, OutboxRequest)>,
-        opened: &mpsc::Sender<(Recovery, BrokerClock)>,
+        opened: &mpsc::Sender<(RecoveredStore, BrokerClock)>,
     ) -> Result<(), Error> {
         let mut reader = Reader::new(&self.lease);
-        let mut recovery = Recovery::new(self.options.shards);
+        let mut recovery = RecoveredStore::new(self.options.shards);
         let writer = Writer::start(self, &mut reader, &mut recovery).await?;
         space::check_at_start(self, &mut reader).await?;
         let _ = opened.send((recovery, writer.clock));

@@ -1,6 +1,6 @@
 //! Gives what the store has recovered to the owners of a shard's state.
 
-use super::Recovery;
+use super::RecoveryProgress;
 use super::connections::Connections;
 use super::owners::Owners;
 use packhorse_catalog::{Key, Kind};
@@ -9,7 +9,7 @@ use packhorse_model::Pattern;
 use packhorse_network::lanes::Host;
 use packhorse_store::{Meta, MetaKind, Op, Recovered};
 
-impl Recovery {
+impl RecoveryProgress {
     /// Gives a page of recovered items to their owners, and completes their state after the last
     /// page.
     pub(super) fn restore(

@@ -22,7 +22,7 @@ const OUTAGE_TAIL_MS: u64 = 2_000;
 /// The time from a pause or a slow renewal until the node is current again. Its claims may have run out, but they end
 /// only if another node has needed them. So their holders stay connected, and are not served yet.
 #[derive(Clone, Copy, Debug)]
-struct Recovery {
+struct CatchUp {
     ends_ms: u64,
     /// As it was before the pause.
     lease_end_revision: u64,
@@ -37,7 +37,7 @@ pub struct ShardReadLease {
     deadlines: ReadLease,
     was_current: bool,
     held_claims: bool,
-    recovery: Option<Recovery>,
+    recovery: Option<CatchUp>,
     /// A shutdown has closed all clients, so nothing waits for a recovery.
     has_closed_clients: bool,
     /// The shell turns all clients away.
@@ -155,7 +155,7 @@ impl ShardReadLease {
     }
 
     fn begin_recovery(&mut self, since_ms: u64, time_scale: u64) {
-        self.recovery = Some(Recovery {
+        self.recovery = Some(CatchUp {
             ends_ms: since_ms + self.recovery_ms(time_scale),
             lease_end_revision: self.deadlines.lease_end_revision,
             has_lapsed: false,

@@ -12,7 +12,7 @@ use packhorse_queue::{Backoff, Input};
 use packhorse_store::{Meta, Recovered};
 
 /// Restores the contents of queues at startup. A queue must be inserted before its contents.
-pub struct Recovery<'a> {
+pub struct QueueRestorer<'a> {
     pub(super) driver: &'a mut Driver,
     pub(super) memory: &'a mut Memory,
     pub(super) id_budget: &'a mut IdBudget,
@@ -20,7 +20,7 @@ pub struct Recovery<'a> {
     pub(super) crashed_queue: Option<QueueId>,
 }
 
-impl Recovery<'_> {
+impl QueueRestorer<'_> {
     /// Makes room for the queues among recovered items.
     pub fn reserve_for(&mut self, cx: &Context, items: &[Recovered]) {
         let own = items

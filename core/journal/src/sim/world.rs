@@ -12,7 +12,7 @@ use crate::io::{DiskOp, IoId, Lane};
 use crate::log::Log;
 use crate::options::Options;
 use crate::record::Encoded;
-use crate::recover::{Recovery, Report, Safeguards, recover_with};
+use crate::recover::{OpenedJournal, Report, Safeguards, recover_with};
 use crate::sim::{CrashMode, SimDisk};
 use packhorse_model::{BrokerClock, BrokerId, Now, ShardId};
 use packhorse_store::{
@@ -83,7 +83,7 @@ impl Sim {
         exit: UncleanExit,
     ) -> Result<(Sim, Report), (JournalError, Box<SimDisk>)> {
         match recover_with(&mut disk, options, safeguards, now, exit) {
-            Ok(Recovery { log, report }) => {
+            Ok(OpenedJournal { log, report }) => {
                 disk.set_now_us(now.mono_us);
                 let world = World {
                     rng: Rng::new(options.seed ^ log.run()),

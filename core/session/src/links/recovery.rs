@@ -28,7 +28,7 @@ pub(super) struct MessageKey {
 
 /// Whether the process behind a connection is recovering from an error that no listener has caused.
 #[derive(Debug, Default)]
-pub struct Recovery {
+pub struct ClientRecovery {
     /// The name of the process in the registry, which tells its later connections.
     process: Option<Arc<str>>,
     /// The end of the recovery, in monotonic milliseconds.
@@ -37,7 +37,7 @@ pub struct Recovery {
     rolled_back: SortedSet<MessageKey>,
 }
 
-impl Recovery {
+impl ClientRecovery {
     /// Asks the registry whether the process that has generated `id` is recovering.
     pub(crate) fn identify(
         &mut self,

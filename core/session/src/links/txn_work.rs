@@ -3,7 +3,7 @@
 use super::recovery::MessageKey;
 use super::transact::Question;
 use super::txn_dependencies::Source;
-use super::{DeliveryId, Recovery, Transmission, XaMode};
+use super::{ClientRecovery, DeliveryId, Transmission, XaMode};
 use packhorse_access::Permit;
 use packhorse_engine::mail::{LinkRef, Principal, TxnHandle};
 use packhorse_model::{
@@ -103,7 +103,7 @@ pub struct TxnWork {
     /// The progress of the connection's output.
     pub transmission: Transmission,
     /// The recovery of the client's process from an error.
-    pub recovery: Recovery,
+    pub recovery: ClientRecovery,
     keys: Vec<DeliveryKey>,
 }
 

@@ -88,14 +88,14 @@ impl Iterator for ShardRecovery {
     }
 }
 
-pub(super) struct Recovery {
+pub(super) struct RecoveredStore {
     pub(super) shards: Vec<ShardRecovery>,
     pub(super) messages: u64,
 }
 
-impl Recovery {
-    pub(super) fn new(shards: u16) -> Recovery {
-        Recovery {
+impl RecoveredStore {
+    pub(super) fn new(shards: u16) -> RecoveredStore {
+        RecoveredStore {
             shards: (0..shards).map(|_| ShardRecovery::default()).collect(),
             messages: 0,
         }

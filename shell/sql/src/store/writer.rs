@@ -5,7 +5,7 @@ use super::ledger::{Ledger, Start};
 use super::outbox::{InFlight, Update};
 use super::overlap::{Overlap, TIME_LIMIT};
 use super::reader::Reader;
-use super::recovered::Recovery;
+use super::recovered::RecoveredStore;
 use super::shared::Completion;
 use super::summary::{PageKey, PageSummary};
 use super::uploads::Uploads;
@@ -108,7 +108,7 @@ impl<'a> Writer<'a> {
     pub(super) async fn start(
         tasks: &'a Tasks,
         reader: &mut Reader,
-        out: &mut Recovery,
+        out: &mut RecoveredStore,
     ) -> Result<Writer<'a>, Error> {
         let Tasks { lease, options, .. } = tasks;
 

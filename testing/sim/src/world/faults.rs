@@ -43,7 +43,7 @@ const DECADE_MS: i64 = 315_576_000_000;
 
 /// The action that is due when an active fault's timer fires.
 #[derive(Clone, Debug)]
-pub(super) enum Recovery {
+pub(super) enum FaultEnd {
     /// Only marks the fault as over.
     None,
     /// Resumes the suspended process.
@@ -70,7 +70,7 @@ pub(super) struct ActiveFault {
     pub(super) host: usize,
     kind: Kind,
     name: String,
-    recovery: Recovery,
+    recovery: FaultEnd,
     pub(super) over: bool,
     /// The fault has been counted as a hit.
     counted: bool,
@@ -192,7 +192,7 @@ impl World {
     }
 
     /// Records the start of a fault in the history, and schedules `recovery` for `us` microseconds later.
-    fn activate(&mut self, fault: Fault, us: u64, recovery: Recovery) {
+    fn activate(&mut self, fault: Fault, us: u64, recovery: FaultEnd) {
         let name = format!("{}#{}", fault.kind.name(), fault.number);
         self.record_fault(&name, fault.host, true);
         self.active_faults.push(ActiveFault {
@@ -213,7 +213,7 @@ impl World {
     /// it.
     fn instant(&mut self, fault: Fault) {
         self.hit(fault.kind);
-        self.activate(fault, 60_000, Recovery::None);
+        self.activate(fault, 60_000, FaultEnd::None);
     }
 
     /// Returns a broker's client streams that are open at both ends. If some have work in flight, returns only those.
@@ -302,7 +302,7 @@ impl World {
                 self.books.contents.disk_may_be_full = true;
                 self.hosts[host].with_disk(|disk| disk.set_free_bytes(Some(0)));
                 let us = draw.range(150_000, crate::host::MAX_DISK_FULL_US);
-                self.activate(fault, us, Recovery::Space);
+                self.activate(fault, us, FaultEnd::Space);
                 true
             }
             Kind::DiskFullAtStart => {
@@ -311,14 +311,14 @@ impl World {
                     disk.set_free_bytes(Some(0))
                 });
                 self.hit(kind);
-                self.activate(fault, draw.range(100_000, 500_000), Recovery::Space);
+                self.activate(fault, draw.range(100_000, 500_000), FaultEnd::Space);
                 true
             }
             Kind::DiskSlow => {
                 self.hit(kind);
                 let factor = draw.range(3, 40);
                 self.hosts[host].with_disk(|disk| disk.set_slow(factor));
-                self.activate(fault, draw.range(100_000, 800_000), Recovery::NormalSpeed);
+                self.activate(fault, draw.range(100_000, 800_000), FaultEnd::NormalSpeed);
                 true
             }
             Kind::FlipTail | Kind::FlipBody | Kind::FlipHeader => self.flip(fault, &mut draw),
@@ -331,7 +331,7 @@ impl World {
 
         let by_ms = draw.range(1, 40) as i64 * random_sign(draw);
         let left = draw.range(5, 25) as u32;
-        self.activate(fault, SKEW_EVERY_US, Recovery::Skew { by_ms, left });
+        self.activate(fault, SKEW_EVERY_US, FaultEnd::Skew { by_ms, left });
         true
     }
 
@@ -361,7 +361,7 @@ impl World {
         self.add_slow_consumer(host, Draw::new(fault.seed, 3));
 
         let left = draw.range(8, 12);
-        self.activate(fault, 1, Recovery::Restart { left });
+        self.activate(fault, 1, FaultEnd::Restart { left });
         true
     }
 
@@ -376,7 +376,7 @@ impl World {
         if let Some(process) = &mut self.hosts[fault.host].process {
             process.paused = true;
         }
-        self.activate(fault, us, Recovery::Continue);
+        self.activate(fault, us, FaultEnd::Continue);
         true
     }
 
@@ -467,15 +467,15 @@ impl World {
             (Kind::Delay, _) => {
                 let us = draw.range(100_000, 600_000);
                 self.net.slow(stream, now + us, draw.range(5_000, 150_000));
-                self.activate(fault, us + 200_000, Recovery::None);
+                self.activate(fault, us + 200_000, FaultEnd::None);
             }
             (Kind::Cut, _) => {
                 self.cut(stream);
-                self.activate(fault, 30_000, Recovery::None);
+                self.activate(fault, 30_000, FaultEnd::None);
             }
             (Kind::OneByte, _) => {
                 self.net.single(stream, draw.range(200, 1_500) as usize);
-                self.activate(fault, 50_000, Recovery::None);
+                self.activate(fault, 50_000, FaultEnd::None);
             }
             (Kind::HoleToBroker | Kind::HoleToClient, _) => {
                 let us = if draw.chance(25) {
@@ -489,7 +489,7 @@ impl World {
                     Way::ToClient
                 };
                 self.net.hole(stream, way, now + us);
-                self.activate(fault, us + 50_000, Recovery::None);
+                self.activate(fault, us + 50_000, FaultEnd::None);
             }
             (_, None) => self.half_open_peer_stream(fault, stream, draw),
             (Kind::HalfOpenClient, Some(client)) => {
@@ -527,7 +527,7 @@ impl World {
 
         let at = self.net.end(now, stream, Way::ToBroker);
         self.arm_net(at, stream, Way::ToBroker);
-        self.activate(fault, late_us.min(600_000), Recovery::None);
+        self.activate(fault, late_us.min(600_000), FaultEnd::None);
     }
 
     /// Lets the broker see the end of a stream, without notifying the client.
@@ -567,9 +567,9 @@ impl World {
 
         let mut draw = Draw::new(fault.seed, 2);
         let (us, recovery) = match fault.kind {
-            Kind::DiskBroken => (draw.range(50_000, 400_000), Recovery::Replace),
-            Kind::DiskStalled => (2_700_000, Recovery::Disarm(id)),
-            _ => (1_500_000, Recovery::Disarm(id)),
+            Kind::DiskBroken => (draw.range(50_000, 400_000), FaultEnd::Replace),
+            Kind::DiskStalled => (2_700_000, FaultEnd::Disarm(id)),
+            _ => (1_500_000, FaultEnd::Disarm(id)),
         };
         self.activate(fault, us, recovery);
         true
@@ -691,7 +691,7 @@ impl World {
             // This counts as a hit only when a start is refused.
             Kind::FlipHeader => {
                 self.hosts[host].flipped.extend(in_header);
-                self.activate(fault, 60_000, Recovery::None);
+                self.activate(fault, 60_000, FaultEnd::None);
             }
             _ if hit => self.instant(fault),
             _ => {}
@@ -730,17 +730,17 @@ impl World {
         let name = name.clone();
 
         match recovery.clone() {
-            Recovery::None => {}
-            Recovery::Continue => self.wake(host),
-            Recovery::Space => {
+            FaultEnd::None => {}
+            FaultEnd::Continue => self.wake(host),
+            FaultEnd::Space => {
                 self.hosts[host].with_disk(|disk| disk.set_free_bytes(None));
                 self.advance(host);
             }
-            Recovery::NormalSpeed => self.hosts[host].with_disk(|disk| disk.set_slow(1)),
-            Recovery::Skew { by_ms, left } => {
+            FaultEnd::NormalSpeed => self.hosts[host].with_disk(|disk| disk.set_slow(1)),
+            FaultEnd::Skew { by_ms, left } => {
                 self.hosts[host].step_wall(self.now_us, by_ms);
                 if left > 0 {
-                    self.active_faults[active].recovery = Recovery::Skew {
+                    self.active_faults[active].recovery = FaultEnd::Skew {
                         by_ms,
                         left: left - 1,
                     };
@@ -748,8 +748,8 @@ impl World {
                     return;
                 }
             }
-            Recovery::Readmit => self.hosts[host].sole_consumer = None,
-            Recovery::Restart { left: 0 } => {
+            FaultEnd::Readmit => self.hosts[host].sole_consumer = None,
+            FaultEnd::Restart { left: 0 } => {
                 let uses_other_protocols = self
                     .people
                     .iter()
@@ -757,15 +757,15 @@ impl World {
                 if uses_other_protocols {
                     self.add_strict_consumer(host);
                 }
-                self.active_faults[active].recovery = Recovery::Readmit;
+                self.active_faults[active].recovery = FaultEnd::Readmit;
                 return self.at(self.now_us + RESTART_EVERY_US, Due::EndFault(active));
             }
-            Recovery::Restart { left } => {
+            FaultEnd::Restart { left } => {
                 if let Some(process) = &self.hosts[host].process
                     && !process.paused
                     && process.stopping.is_none()
                 {
-                    self.active_faults[active].recovery = Recovery::Restart { left: left - 1 };
+                    self.active_faults[active].recovery = FaultEnd::Restart { left: left - 1 };
                     self.ask_to_stop(host);
                 }
                 let us = self
@@ -773,7 +773,7 @@ impl World {
                     .range(RESTART_EVERY_US / 2, RESTART_EVERY_US * 3 / 2);
                 return self.at(self.now_us + us, Due::EndFault(active));
             }
-            Recovery::Replace => {
+            FaultEnd::Replace => {
                 self.hosts[host].with_disk(|disk| disk.repair());
                 // The fault justifies an exit until the next successful start, because the process may not have seen
                 // the error yet.
@@ -785,7 +785,7 @@ impl World {
             }
             // The fault may have triggered late, behind another stall. It ends when the operation that it delays
             // completes.
-            Recovery::Disarm(id) => {
+            FaultEnd::Disarm(id) => {
                 let until = self.hosts[host].with_disk(|disk| disk.spare(id));
                 if let Some(until) = until
                     && until > self.now_us

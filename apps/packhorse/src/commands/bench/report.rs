@@ -18,7 +18,7 @@ pub(crate) struct Report {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) mover: Option<Mover>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) recover: Option<Recovery>,
+    pub(super) recover: Option<BranchRecovery>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) history: Option<Verdict>,
     pub(super) violations: u64,
@@ -99,7 +99,7 @@ pub(super) struct Mover {
 
 /// The recovery of prepared branches.
 #[derive(Serialize)]
-pub(super) struct Recovery {
+pub(super) struct BranchRecovery {
     pub(super) expected: usize,
     pub(super) answered: usize,
     pub(super) missing: usize,
@@ -132,7 +132,7 @@ impl Report {
             outln!("          {messages} messages moved: {messages_per_second:.0} a second");
             print_latencies("end to answer", statistics.confirm_us.as_ref());
         }
-        if let Some(Recovery {
+        if let Some(BranchRecovery {
             answered,
             expected,
             milliseconds,

@@ -3,7 +3,7 @@
 use super::{Ledger, Start};
 use crate::store::message::Message;
 use crate::store::reader::{PAGE_ROWS, Reader};
-use crate::store::recovered::Recovery;
+use crate::store::recovered::RecoveredStore;
 use crate::store::summary::page_of;
 use crate::{Error, Param};
 use packhorse_model::{EntryKey, QueueId, SortedMap, SortedSet};
@@ -48,7 +48,7 @@ impl Ledger {
         &mut self,
         reader: &mut Reader,
         start: &Start,
-        out: &mut Recovery,
+        out: &mut RecoveredStore,
     ) -> Result<Scan, Error> {
         let is_usable =
             |queue, range| self.queues.contains(queue) && !self.queues.is_marked(queue, range);
@@ -94,7 +94,7 @@ impl Ledger {
         range: Range<EntryKey>,
         start: &Start,
         scan: &mut Scan,
-        out: &mut Recovery,
+        out: &mut RecoveredStore,
     ) -> Result<(), Error> {
         let Range {
             start: mut next,
@@ -145,7 +145,7 @@ impl Ledger {
         mut message: Message,
         start: &Start,
         scan: &mut Scan,
-        out: &mut Recovery,
+        out: &mut RecoveredStore,
     ) {
         let key = message.entry.key;
         if message.is_volatile() {
@@ -176,7 +176,7 @@ impl Ledger {
 
     /// Moves the messages of one page to `out`. If enough of them are pageable, those go as one
     /// summary. The rest go one by one.
-    fn finish_page(&mut self, messages: &mut Vec<Message>, out: &mut Recovery) {
+    fn finish_page(&mut self, messages: &mut Vec<Message>, out: &mut RecoveredStore) {
         if let Some(pages) = &mut self.pages
             && let Some(key) = messages.first().map(|first| first.entry.key)
             && let page = page_of(key.queue, messages)

@@ -10,7 +10,7 @@ use crate::error::Error;
 use crate::store::block::{Block, MovedKeys};
 use crate::store::pages::Pages;
 use crate::store::reader::{PAGE_ROWS, Reader};
-use crate::store::recovered::Recovery;
+use crate::store::recovered::RecoveredStore;
 use crate::store::table::{Row, Table};
 use packhorse_model::{EntryKey, QueueId, SortedMap, SortedSet, TxnId, Xid};
 use packhorse_store::{Meta, MetaKind, Recovered, RecoveredOp, Remember};
@@ -32,7 +32,7 @@ impl Ledger {
     pub(in crate::store) async fn recover(
         reader: &mut Reader,
         start: &Start,
-        out: &mut Recovery,
+        out: &mut RecoveredStore,
     ) -> Result<Ledger, Error> {
         let sql = "SELECT least(min(id), 0) FROM packhorse.body";
         let lowest_body = reader.query(sql, &[]).await?.remove(0).get(0);
@@ -100,7 +100,7 @@ impl Ledger {
         &mut self,
         reader: &mut Reader,
         held: &SortedSet<EntryKey>,
-        out: &mut Recovery,
+        out: &mut RecoveredStore,
     ) -> Result<(), Error> {
         let xids: SortedMap<TxnId, Xid> = self
             .branches

@@ -7,7 +7,7 @@ use super::worker::plan;
 use crate::End;
 use crate::commands::bench::clock;
 use crate::commands::bench::options::Bench;
-use crate::commands::bench::report::{Recovery, Report};
+use crate::commands::bench::report::{BranchRecovery, Report};
 use crate::commands::bench::wire::{READ_BYTES, Wire};
 use packhorse_client_core::transaction::{Request, Response, XaCommit, XaRecover, XaXid};
 use packhorse_client_core::{Client, ControllerOptions, Event, Limits, LinkId, response};
@@ -77,7 +77,7 @@ pub(crate) fn recover(bench: &Bench) -> Result<Report, End> {
     let violations =
         ring.findings.violations.total() + missing as u64 + unexpected as u64 + u64::from(!ordered);
 
-    let recovery = Recovery {
+    let recovery = BranchRecovery {
         expected: expected.len(),
         answered: answered.len(),
         missing,
