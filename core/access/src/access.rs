@@ -124,31 +124,16 @@ impl Access {
         self.is_open() || self.policy.loopback_guests
     }
 
-    /// Like [`Access::account`], but returns the grants of its groups for a user of an identity
-    /// provider.
-    pub fn effective_account<'a>(
-        &'a self,
-        principal: &'a Principal,
-    ) -> Result<Option<&'a User>, Error> {
-        if let Principal::External(user) = principal {
-            user.account(&self.policy.groups).map(Some)
-        } else {
-            self.account(principal)
-        }
-    }
-
-    /// Returns the principal's stored account, if it has one. Fails if its login is no longer
-    /// valid, or is a provider's.
-    pub fn account(&self, principal: &Principal) -> Result<Option<&User>, Error> {
+    /// Returns the principal's account, if it has one. That of an identity provider's user has the
+    /// grants of its groups. Fails if the login is no longer valid.
+    pub fn account<'a>(&'a self, principal: &'a Principal) -> Result<Option<&'a User>, Error> {
         match principal {
             Principal::System => Ok(None),
             Principal::Guest(_) if self.has_guests() => Ok(None),
             Principal::Guest(_) => {
                 Err(ErrorKind::Denied.error("the broker now requires a login as a configured user"))
             }
-            Principal::External(_) => {
-                Err(ErrorKind::Denied.error("a user of an identity provider has no stored account"))
-            }
+            Principal::External(user) => user.account(&self.policy.groups).map(Some),
             Principal::User { name, id } => match self.user(name) {
                 Some(user) if user.id == *id => Ok(Some(user)),
                 _ => Err(ErrorKind::Denied.error(format!("user {name:?} was removed"))),
@@ -163,12 +148,12 @@ impl Access {
             return Some(Role::Admin);
         }
 
-        let account = self.effective_account(principal).ok()?;
+        let account = self.account(principal).ok()?;
         Some(account.map_or(Role::User, |user| user.role))
     }
 
     /// Returns the password of the principal's stored account, for [`Access::check_not_reset`].
-    pub fn password(&self, principal: &Principal) -> Option<&PasswordHash> {
+    pub fn password<'a>(&'a self, principal: &'a Principal) -> Option<&'a PasswordHash> {
         self.account(principal).ok()??.password.as_ref()
     }
 
@@ -179,7 +164,7 @@ impl Access {
         principal: &Principal,
         at_login: Option<&PasswordHash>,
     ) -> Result<(), Error> {
-        self.effective_account(principal)?;
+        self.account(principal)?;
 
         match (self.password(principal), at_login) {
             (None, None) => Ok(()),
@@ -201,7 +186,7 @@ impl Access {
     /// Returns whether the principal may create temporary destinations, and send to those whose
     /// names it knows. Any permission allows that, unless the role is read-only.
     pub fn may_use_temporaries(&self, principal: &Principal) -> bool {
-        match self.effective_account(principal) {
+        match self.account(principal) {
             Ok(Some(user)) => !user.role.is_read_only() && !user.lacks_permissions(),
             Ok(None) => true,
             Err(_) => self.is_open(),
@@ -236,7 +221,7 @@ impl Access {
     /// Returns the principal's rights on an address. Beside configured users, a guest has the
     /// default permissions.
     pub fn rights(&self, principal: &Principal, address: &str) -> Rights {
-        match (self.effective_account(principal), self.role(principal)) {
+        match (self.account(principal), self.role(principal)) {
             (Ok(Some(user)), _) => user.rights(address),
             (Ok(None), Some(role)) => {
                 let without_account = User {
@@ -256,7 +241,7 @@ impl Access {
         right: Right,
         address: &str,
     ) -> Result<(), Error> {
-        let has_right = match self.effective_account(principal) {
+        let has_right = match self.account(principal) {
             Ok(Some(user)) => user.has_right(right, address),
             _ => self.rights(principal, address).contains(right),
         };
@@ -264,7 +249,7 @@ impl Access {
             return Ok(());
         }
 
-        let account = self.effective_account(principal)?;
+        let account = self.account(principal)?;
         let failed_match =
             account.and_then(|user| user.regex_permissions.describe_failure(address, right));
 
@@ -302,7 +287,7 @@ impl Access {
     ///
     /// This gives the right only on something that the caller knows to stand for no other name.
     pub fn matches_literally(&self, principal: &Principal, right: Right, name: &str) -> bool {
-        let account = self.effective_account(principal).ok().flatten();
+        let account = self.account(principal).ok().flatten();
         account.is_some_and(|user| user.matches_literally(right, name))
     }
 
@@ -369,7 +354,7 @@ impl Access {
 
     /// Returns whether the role or a permission that matches `name` gives the right.
     fn is_granted(&self, principal: &Principal, right: Right, name: &str) -> bool {
-        match self.effective_account(principal) {
+        match self.account(principal) {
             Ok(Some(user)) => user.is_granted(right, name),
             _ => self.rights(principal, name).contains(right),
         }
@@ -377,7 +362,7 @@ impl Access {
 
     /// Checks that the principal has any right in the virtual host with this prefix.
     pub fn authorize_host(&self, principal: &Principal, prefix: &str) -> Result<(), Error> {
-        let account = self.effective_account(principal)?;
+        let account = self.account(principal)?;
         if account.is_some_and(|user| user.is_excluded_from(Host::of(prefix))) {
             return Err(ErrorKind::Denied.error(format!(
                 "access to vhost '{}' refused for user '{}'; {EXCLUSION_ADVICE}",
@@ -459,7 +444,7 @@ impl Access {
     /// Counts one more resource for the principal. Fails at the user's limit.
     pub fn acquire(&self, principal: &Principal, resource: Resource) -> Result<Permit, Error> {
         // Only stored accounts have counters and limits.
-        let Some(user) = self.effective_account(principal)? else {
+        let Some(user) = self.account(principal)? else {
             return Ok(Permit(None));
         };
         let Some(usage) = self.usage.get(principal.name()) else {

@@ -185,7 +185,7 @@ impl Declarers {
 
 /// Returns the patterns on which a user may send in a virtual host.
 fn send_patterns(access: &Access, user: &Principal, host: Host<'_>) -> Vec<Pattern> {
-    let Ok(Some(account)) = access.effective_account(user) else {
+    let Ok(Some(account)) = access.account(user) else {
         return Vec::new();
     };
     if account.is_excluded_from(host) {

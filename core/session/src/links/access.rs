@@ -167,7 +167,7 @@ impl Broker<'_> {
         {
             return Err(Error::new(ErrorKind::NotJoined, closure.refusal().detail));
         }
-        self.cx.access.effective_account(user)?;
+        self.cx.access.account(user)?;
         Ok(())
     }
 

@@ -171,7 +171,7 @@ impl Broker<'_> {
         match &dependency.requirement {
             Requirement::Exchange(name) => self.cx.access.authorize_route(user, name).is_err(),
             Requirement::Source(name) => !self.may_send_to_source(user, name),
-            Requirement::Groups => self.cx.access.effective_account(user).is_err(),
+            Requirement::Groups => self.cx.access.account(user).is_err(),
         }
     }
 

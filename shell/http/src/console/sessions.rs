@@ -28,7 +28,7 @@ impl Session {
             .principal
             .expires_ms()
             .is_none_or(|at| crate::node::wall_ms() < at);
-        let account = access.effective_account(&self.principal);
+        let account = access.account(&self.principal);
         let has_same_password = matches!(account, Ok(Some(user)) if user.password == self.password);
 
         now < self.expires && login_is_current && has_same_password

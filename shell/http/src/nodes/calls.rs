@@ -341,7 +341,7 @@ pub(super) fn account_digest(access: &Access, principal: &Principal) -> Option<S
             .iter()
             .fold(String::new(), |text, byte| text + &format!("{byte:02x}"))
     };
-    let user = access.effective_account(principal).ok()??;
+    let user = access.account(principal).ok()??;
     let password = user
         .password
         .as_ref()
