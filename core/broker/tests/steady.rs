@@ -144,7 +144,7 @@ impl Journal {
             mono_us: 0,
             wall_ms: 1_800_000_000_000,
         };
-        let log = recover(&mut disk, &Options::new(1, 2026), now)
+        let log = recover(&mut disk, &Options::new(1, 2026), now, Default::default())
             .map_or_else(|e| panic!("{e}"), |r| r.log);
         Journal { log, disk, now }
     }

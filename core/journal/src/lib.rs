@@ -70,7 +70,7 @@ pub use log::Log;
 pub use options::Options;
 pub use page::Paging;
 pub use record::Encoded;
-pub use recover::{OpenedJournal, Report, Safeguards, recover, recover_after, recover_with};
+pub use recover::{OpenedJournal, Report, Safeguards, Startup, recover};
 pub use scrub::{ScrubCursor, ScrubDamage, ScrubStep};
 pub use segment::VERSION as FORMAT;
 pub use snapshot::{Snapshot, SnapshotFile};

@@ -110,54 +110,45 @@ pub struct Safeguards {
     pub compaction_allowance: Option<u64>,
 }
 
+/// The circumstances of a start.
+#[derive(Clone, Copy, Debug)]
+pub struct Startup {
+    /// See [`Safeguards`].
+    pub safeguards: Safeguards,
+    /// How the previous run ended if it did not shut down gracefully.
+    pub exit: UncleanExit,
+    /// A new journal takes over the id, the runs and the clock of this store.
+    pub predecessor: Option<Predecessor>,
+}
+
+impl Default for Startup {
+    fn default() -> Startup {
+        Startup {
+            safeguards: Safeguards::default(),
+            exit: UncleanExit::Crash,
+            predecessor: None,
+        }
+    }
+}
+
 /// Opens the journal in a data directory. The caller must hold the directory's lock.
 ///
 /// # Errors
 /// See [`JournalError`]. After an error nothing has been changed that another start would need.
+///
+/// # Panics
+/// If [`check_segment_bytes`] rejects the segment size.
 pub fn recover(
     disk: &mut dyn BlockingDisk,
     options: &Options,
     now: Now,
+    startup: Startup,
 ) -> Result<OpenedJournal, JournalError> {
-    recover_with(
-        disk,
-        options,
-        Safeguards::default(),
-        now,
-        UncleanExit::Crash,
-    )
-}
-
-/// Like [`recover()`], with explicit safeguards. `exit` says how the previous run ended if it did
-/// not shut down gracefully.
-///
-/// # Errors
-/// See [`recover()`].
-///
-/// # Panics
-/// If [`check_segment_bytes`] rejects the segment size.
-pub fn recover_with(
-    disk: &mut dyn BlockingDisk,
-    options: &Options,
-    safeguards: Safeguards,
-    now: Now,
-    exit: UncleanExit,
-) -> Result<OpenedJournal, JournalError> {
-    recover_after(disk, options, safeguards, now, exit, None)
-}
-
-/// Like [`recover_with`]. A new journal takes over the id, the runs and the clock of `predecessor`.
-///
-/// # Errors
-/// See [`recover()`].
-pub fn recover_after(
-    disk: &mut dyn BlockingDisk,
-    options: &Options,
-    safeguards: Safeguards,
-    now: Now,
-    exit: UncleanExit,
-    predecessor: Option<Predecessor>,
-) -> Result<OpenedJournal, JournalError> {
+    let Startup {
+        safeguards,
+        exit,
+        predecessor,
+    } = startup;
     if let Err(rule) = check_segment_bytes(options.segment_bytes) {
         panic!("the segment size {rule}, got {}", options.segment_bytes);
     }

@@ -29,8 +29,8 @@ use crate::files::Files;
 use crate::lock::Lock;
 use crate::replicated::ReplicatedFiles;
 use packhorse_journal::{
-    Checkpoints, Encoded, IoId, IoResult, JournalError, Lane, Log, Options, Safeguards,
-    recover_after,
+    Checkpoints, Encoded, IoId, IoResult, JournalError, Lane, Log, Options, Safeguards, Startup,
+    recover,
 };
 use packhorse_model::{BrokerClock, BrokerId, Now, ShardId, TxnId};
 use packhorse_store::{
@@ -357,7 +357,12 @@ impl DiskStore {
             backup,
             ..Options::new(options.shards, options.seed)
         };
-        let recovery = recover_after(&mut medium, &journal, safeguards, now, exit, predecessor)?;
+        let startup = Startup {
+            safeguards,
+            exit,
+            predecessor,
+        };
+        let recovery = recover(&mut medium, &journal, now, startup)?;
         if let Medium::Local(files) = &mut medium {
             files.restore_reserve();
         }

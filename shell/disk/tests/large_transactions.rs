@@ -52,7 +52,7 @@ impl Driver {
             checkpoints: Checkpoints::never(),
             ..Options::new(1, 7)
         };
-        let log = recover(&mut files, &options, now)
+        let log = recover(&mut files, &options, now, Default::default())
             .unwrap_or_else(|error| panic!("{error}"))
             .log;
         Driver {

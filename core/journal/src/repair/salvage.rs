@@ -9,7 +9,7 @@ use crate::io::{BlockingDisk, DiskOp, FileName};
 use crate::log::Log;
 use crate::options::Options;
 use crate::record::Encoded;
-use crate::recover::{Safeguards, TRIM_MARGIN, recover_after};
+use crate::recover::{Safeguards, Startup, TRIM_MARGIN, recover};
 use crate::space::fit_to_volume;
 use packhorse_model::{BrokerId, Now, QueueId, ShardId};
 use packhorse_store::{
@@ -94,15 +94,12 @@ impl Inspection<'_> {
         };
 
         let disk = &mut Unfinished(target);
-        let log = recover_after(
-            disk,
-            &options,
-            Safeguards::default(),
-            now,
-            UncleanExit::Kill,
-            Some(predecessor),
-        )?
-        .log;
+        let startup = Startup {
+            safeguards: Safeguards::default(),
+            exit: UncleanExit::Kill,
+            predecessor: Some(predecessor),
+        };
+        let log = recover(disk, &options, now, startup)?.log;
 
         let mut importer =
             Importer::begin(Driver { log, disk, now }, &self.replay_state.directory())?;

@@ -160,14 +160,11 @@ fn fixture(index: usize, seed: u64) -> SimDisk {
 
 /// Opens the store once, which writes its `HEAD` file.
 fn with_head(mut disk: SimDisk) -> SimDisk {
-    crate::recover_with(
-        &mut disk,
-        &options(3),
-        Default::default(),
-        NOW,
-        packhorse_store::UncleanExit::Kill,
-    )
-    .expect("a fixture opens");
+    let startup = crate::Startup {
+        exit: packhorse_store::UncleanExit::Kill,
+        ..Default::default()
+    };
+    crate::recover(&mut disk, &options(3), NOW, startup).expect("a fixture opens");
     disk
 }
 

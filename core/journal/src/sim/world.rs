@@ -12,7 +12,7 @@ use crate::io::{DiskOp, IoId, Lane};
 use crate::log::Log;
 use crate::options::Options;
 use crate::record::Encoded;
-use crate::recover::{OpenedJournal, Report, Safeguards, recover_with};
+use crate::recover::{OpenedJournal, Report, Safeguards, Startup, recover};
 use crate::sim::{CrashMode, SimDisk};
 use packhorse_model::{BrokerClock, BrokerId, Now, ShardId};
 use packhorse_store::{
@@ -82,7 +82,12 @@ impl Sim {
         now: Now,
         exit: UncleanExit,
     ) -> Result<(Sim, Report), (JournalError, Box<SimDisk>)> {
-        match recover_with(&mut disk, options, safeguards, now, exit) {
+        let startup = Startup {
+            safeguards,
+            exit,
+            predecessor: None,
+        };
+        match recover(&mut disk, options, now, startup) {
             Ok(OpenedJournal { log, report }) => {
                 disk.set_now_us(now.mono_us);
                 let world = World {

@@ -69,7 +69,7 @@ pub(crate) fn open(now: Now) -> (Log, Nowhere) {
         spare_segments: 0,
         ..Options::new(1, 2026)
     };
-    match recover(&mut disk, &options, now) {
+    match recover(&mut disk, &options, now, Default::default()) {
         Ok(recovery) => (recovery.log, disk),
         Err(error) => panic!("an empty disk opens: {error}"),
     }

@@ -3,7 +3,7 @@
 
 use crate::repair::driver::Driver;
 use crate::sim::SimDisk;
-use crate::{JournalError, Log, Options, Safeguards, recover_with};
+use crate::{JournalError, Log, Options, Safeguards, Startup, recover};
 use bytes::Bytes;
 use packhorse_model::{Content, EntryKey, Now, QueueId, QueueName, ShardId, TxnId, Xid};
 use packhorse_store::{
@@ -50,7 +50,12 @@ impl Contents {
             verify_large_files,
             ..Safeguards::default()
         };
-        let log = recover_with(&mut disk, &options(7), safeguards, NOW, UncleanExit::Kill)?.log;
+        let startup = Startup {
+            safeguards,
+            exit: UncleanExit::Kill,
+            predecessor: None,
+        };
+        let log = recover(&mut disk, &options(7), NOW, startup)?.log;
         let mut driver = Driver {
             log,
             disk: &mut disk,
