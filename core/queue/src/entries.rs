@@ -414,21 +414,19 @@ impl Entries {
     /// Returns how the earlier deliveries of an entry ended, or the default if the entry is gone.
     #[cold]
     pub fn past(&self, key: DeliveryKey) -> EarlierDeliveries {
-        let Some(history) = self
-            .slot_at(key.level, key.sequence)
-            .and_then(|slot| self.history_of(slot))
-        else {
-            return EarlierDeliveries::default();
-        };
+        let slot = self.slot_at(key.level, key.sequence);
+        let history = slot.and_then(|slot| self.history_of(slot));
+        let attempts = history.map_or(0, |history| history.attempts);
 
-        let delay_ms = if history.attempts > 0 {
-            self.policy.backoff_ms(history.attempts)
+        let delay_ms = if attempts > 0 {
+            self.policy.backoff_ms(attempts)
         } else {
             0
         };
         EarlierDeliveries {
-            attempts: history.attempts,
+            attempts,
             delay_ms: delay_ms.try_into().unwrap_or(u32::MAX),
+            has_queue_type: self.policy.queue_type.is_some(),
         }
     }
 

@@ -222,9 +222,6 @@ pub struct Deliver {
     /// Number of earlier deliveries.
     pub deliveries: u32,
     pub past: packhorse_queue::EarlierDeliveries,
-    /// Set for a redelivery from a queue that was declared over AMQP 0-9-1. Requeuing is routine
-    /// there, so only the queue's own delivery limit applies.
-    pub has_queue_type: bool,
     pub overlay: Option<Box<Overlay>>,
 }
 

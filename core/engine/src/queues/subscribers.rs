@@ -184,7 +184,6 @@ impl Subscribers {
             body,
             deliveries,
             past,
-            has_queue_type: deliveries > 0 && queue.policy().queue_type.is_some(),
             overlay,
         };
         cx.outbox.answer(link, Answer::Deliver(deliver));

@@ -17,7 +17,7 @@ pub(super) fn lift_limit<'a>(
     deliver: &Deliver,
     properties: &'a mut Vec<u8>,
 ) -> Result<Message<'a>, Error> {
-    let queue_governs_retries = deliver.past.delay_ms > 0 || deliver.has_queue_type;
+    let queue_governs_retries = deliver.past.delay_ms > 0 || deliver.past.has_queue_type;
     if deliver.past.attempts > 0 && !queue_governs_retries {
         return Ok(message);
     }

@@ -18,6 +18,9 @@ pub struct EarlierDeliveries {
     pub attempts: u32,
     /// The redelivery delay that follows its latest failure.
     pub delay_ms: u32,
+    /// The queue was declared over AMQP 0-9-1. Requeuing is routine there, so only the queue's own
+    /// delivery limit applies.
+    pub has_queue_type: bool,
 }
 
 impl Settlement<'_, '_> {

@@ -374,7 +374,6 @@ impl Browse {
                 body,
                 deliveries,
                 past,
-                has_queue_type: false,
                 overlay,
             }),
         );
