@@ -721,7 +721,7 @@ impl QueueSet {
         below: u64,
     ) {
         self.driver.change(cx, id, |queue, _, _| {
-            queue.remove_as(remover).purge_below(command, below)
+            queue.remove_as(remover).purge(command, below)
         });
     }
 

@@ -197,22 +197,6 @@ pub enum Input<'a> {
         /// The delivery.
         key: DeliveryKey,
     },
-    /// Removes all entries that no consumer, transaction or lane holds. Answered by
-    /// [`Effect::Purged`].
-    Purge {
-        /// Echoed in the answer.
-        token: u64,
-    },
-    /// Moves ready entries to another queue, oldest first, with one [`Effect::Relocate`] each.
-    /// Answered by [`Effect::Moved`].
-    Move {
-        /// Echoed in the answer, and in each [`Relocation`].
-        token: u64,
-        /// The maximum number of entries.
-        limit: u64,
-        /// The messages lose their time to live, because the target is a dead-letter queue.
-        strip_ttl: bool,
-    },
     /// Adds a message to a transaction. It is invisible and has no sequence number until the
     /// commit. Answer: [`Answer::Settled`]. If that is false, the transaction is already rolled
     /// back and the body is not needed.

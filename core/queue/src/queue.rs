@@ -82,7 +82,7 @@ use packhorse_store::{
 /// - **B. Inputs** say what has happened: [`handle`](Self::handle), the answers
 ///   [`on_page_loaded`](Self::on_page_loaded) and [`on_prefix_loaded`](Self::on_prefix_loaded),
 ///   calls for lanes such as [`arrive`](Self::arrive), and operators' commands such as
-///   [`delete_entry`](Self::delete_entry).
+///   [`remove_as`](Self::remove_as).
 /// - **C. Dispatch**: [`dispatch_with`](Self::dispatch_with) does the work that inputs have left,
 ///   within a budget, and gives entries to consumers.
 /// - **D. Polling** tells what the queue needs next, such as
@@ -1042,27 +1042,6 @@ impl Queue {
     pub fn prepare_removal(&mut self, sequences: &[Sequence], turn: &mut Turn<'_>) -> bool {
         let delivers_nothing = self.paused || self.entries.consumers().len() == 0;
         delivers_nothing || self.marks.prepare_removal(&self.entries, sequences, turn)
-    }
-
-    /// Deletes an entry, unless a consumer, a transaction, a lane or a move has it. Returns whether
-    /// it did.
-    pub fn delete_entry(&mut self, sequence: Sequence, turn: &mut Turn<'_>) -> bool {
-        self.remove_as(&Remover::BROKER)
-            .delete_entry(sequence, turn)
-    }
-
-    /// As [`crate::Input::Move`], for those of the given entries that are ready. Call
-    /// [`Queue::prepare_removal`] first.
-    pub fn move_entries(
-        &mut self,
-        token: u64,
-        sequences: &[Sequence],
-        kind: MoveKind,
-        turn: &mut Turn<'_>,
-        out: &mut Vec<Effect>,
-    ) {
-        self.remove_as(&Remover::BROKER)
-            .move_entries(token, sequences, kind, turn, out);
     }
 
     /// Borrows the queue for a purge, a move or a deletion whose outcomes name `remover`.

@@ -56,19 +56,13 @@ impl Purge {
 
 impl Commands {
     #[cold]
-    pub(super) fn begin_purge(
-        &mut self,
-        below: Sequence,
-        spared: Spared,
-        token: u64,
-        remover: Remover,
-    ) {
+    pub(super) fn begin_purge(&mut self, below: Sequence, token: u64, remover: Remover) {
         self.purges.push_back(Purge {
             token,
             below,
             count: 0,
             delayed: Timer::default(),
-            spared,
+            spared: Spared::default(),
             remover,
         });
     }

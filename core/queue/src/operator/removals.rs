@@ -1,6 +1,5 @@
 //! Begins purges, moves and deletions on behalf of one remover.
 
-use super::spared::Spared;
 use super::{Commands, MoveKind};
 use crate::context::Context;
 use crate::discard::DiscardReason;
@@ -24,27 +23,20 @@ pub struct Removals<'a> {
 }
 
 impl Removals<'_> {
-    /// As [`Input::Purge`](crate::Input::Purge).
+    /// Removes the entries below the sequence number `below` that no consumer, transaction or lane
+    /// holds. Those that consumers hold now stay, even if they return before the purge ends. Answered
+    /// by [`Effect::Purged`] with `token`.
     #[cold]
-    pub fn purge(self, token: u64) {
-        self.begin_purge(token, Sequence::MAX, Spared::default());
-    }
-
-    /// As [`Removals::purge`], but leaves the entries from the sequence number `below` on, and those
-    /// that consumers hold now, even if they return before the purge ends.
-    #[cold]
-    pub fn purge_below(self, token: u64, below: u64) {
-        self.begin_purge(token, below, Spared::held_entries());
-    }
-
-    fn begin_purge(self, token: u64, below: Sequence, spared: Spared) {
+    pub fn purge(self, token: u64, below: Sequence) {
         let below = below.min(self.entries.base.next_sequence());
         self.commands
-            .begin_purge(below, spared, token, self.remover.clone());
+            .begin_purge(below, token, self.remover.clone());
         *self.has_pending_work = true;
     }
 
-    /// As [`Input::Move`](crate::Input::Move).
+    /// Moves up to `limit` ready entries to another queue, oldest first, with one
+    /// [`Effect::Relocate`] each. Answered by [`Effect::Moved`] with `token`. With `strip_ttl`, for a
+    /// dead-letter queue, the messages lose their time to live.
     #[cold]
     pub fn move_oldest(self, token: u64, limit: u64, strip_ttl: bool) {
         let kind = MoveKind::Plain { strip_ttl };
@@ -53,7 +45,8 @@ impl Removals<'_> {
         *self.has_pending_work = true;
     }
 
-    /// As [`Queue::move_entries`](crate::Queue::move_entries).
+    /// As [`Removals::move_oldest`], for those of the given entries that are ready. Call
+    /// [`Queue::prepare_removal`](crate::Queue::prepare_removal) first.
     pub fn move_entries(
         self,
         token: u64,
@@ -69,7 +62,8 @@ impl Removals<'_> {
         *self.has_pending_work = true;
     }
 
-    /// As [`Queue::delete_entry`](crate::Queue::delete_entry).
+    /// Deletes an entry, unless a consumer, a transaction, a lane or a move has it. Returns whether
+    /// it did.
     pub fn delete_entry(self, sequence: Sequence, turn: &mut Turn<'_>) -> bool {
         let Some((level, place, state)) = self.entries.find_live(sequence) else {
             return false;

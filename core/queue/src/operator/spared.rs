@@ -9,24 +9,16 @@ use packhorse_model::{Sequence, SortedSet};
 
 #[derive(Debug, Default)]
 pub(super) struct Spared {
-    is_collection_due: bool,
+    is_collected: bool,
     sequences: SortedSet<Sequence>,
     /// While a spared entry is the oldest ready one, the search for others continues here.
     cursor: Sequence,
 }
 
 impl Spared {
-    /// Spares the entries that are held at the first [`Spared::collect`]. The default spares none.
-    pub(super) fn held_entries() -> Spared {
-        Spared {
-            is_collection_due: true,
-            ..Spared::default()
-        }
-    }
-
     /// Notes the held entries, at the first call. Earlier returns and rollbacks must be complete.
     pub(super) fn collect(&mut self, entries: &IndexedEntries) {
-        if !core::mem::take(&mut self.is_collection_due) {
+        if core::mem::replace(&mut self.is_collected, true) {
             return;
         }
 

@@ -4,7 +4,6 @@
 use super::Queue;
 use crate::entry::Event;
 use crate::input::{Answer, Effect, Input, Turn};
-use crate::retention::Remover;
 use alloc::vec::Vec;
 
 /// Implements [`Queue::handle`].
@@ -88,14 +87,6 @@ pub(super) fn apply(
         Input::RelocateFailed { key } => queue.relocation_answers(turn, out).on_refused(key),
 
         // Operators' commands.
-        Input::Purge { token } => queue.remove_as(&Remover::BROKER).purge(token),
-        Input::Move {
-            token,
-            limit,
-            strip_ttl,
-        } => queue
-            .remove_as(&Remover::BROKER)
-            .move_oldest(token, limit, strip_ttl),
 
         // Transactions.
         Input::StageEnqueue {

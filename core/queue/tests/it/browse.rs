@@ -54,7 +54,7 @@ fn a_browser_shows_what_others_hold_in_slices_and_never_again() {
     assert_eq!(seen(&mut rig), [90_010, 90_011]);
 
     // Where it stands, all goes away; and the end of a long queue is as near as its front.
-    rig.handle(Q, Input::Purge { token: 1 });
+    rig.purge(Q);
     while rig.dispatch(Q, 64) {}
     rig.handle(
         Q,

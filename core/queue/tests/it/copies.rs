@@ -78,7 +78,7 @@ fn a_purge_removes_the_messages_behind_a_reserved_copy() {
     rig.send(Q, 1, LEVEL, true);
     rig.flush();
 
-    rig.handle(Q, Input::Purge { token: 1 });
+    rig.purge(Q);
     rig.flush();
     rig.send(Q, 2, LEVEL, true);
     abandon(&mut rig, copy);

@@ -105,7 +105,7 @@ fn retries_for_a_full_dead_letter_queue_do_not_grow_with_the_backlog() {
 #[test]
 fn a_purge_removes_waiting_dead_letters_without_offering_them() {
     let mut rig = waiting_dead_letters(1_000);
-    rig.handle(Q, Input::Purge { token: 1 });
+    rig.purge(Q);
     rig.flush();
     assert_eq!(
         (rig.queue(Q).stats().purged_total, rig.relocations.len()),

@@ -8,7 +8,7 @@ use packhorse_model::{
 };
 use packhorse_queue::{
     Arrival, Arrived, Backlog, ConsumerId, Deliver, Departed, Departure, Effect, Enqueue, Input,
-    LaneCursor, Queue, Reclaim, Turn,
+    LaneCursor, Queue, Reclaim, Remover, Turn,
 };
 use packhorse_store::{Batch, Event, LaneOp, Memory, Op, RESERVE, Recovered, Store, Stored};
 use proptest::prelude::*;
@@ -533,7 +533,7 @@ fn a_false_origin_replaces_nothing() {
 fn moving_entries_survive_a_purge_and_can_be_refused_or_unreadable() {
     let mut node = Node::with_messages(2);
     node.leave(2, |_| true);
-    node.input(Input::Purge { token: 1 });
+    node.turn(|queue, _, _| queue.remove_as(&Remover::BROKER).purge(1, u64::MAX));
     assert!(node.receive(2, Outcome::Acknowledge).is_none());
     node.reclaim(0..1, Reclaim::Refused("too large"));
     node.reclaim(1..2, Reclaim::Unreadable);

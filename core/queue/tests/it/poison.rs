@@ -365,7 +365,7 @@ fn a_quarantined_one_that_is_purged_or_deleted_meanwhile_is_gone() {
     let mut rig = nearly();
     assert!(life(&mut rig, 1, 0).1);
     let mut rig = rig.crash(1);
-    rig.handle(Q, Input::Purge { token: 1 });
+    rig.purge(Q);
     let consumer = rig.subscribe(Q, 1);
     assert!(rig.receive(Q, consumer, 10).is_empty());
     assert_eq!(
@@ -586,7 +586,7 @@ fn a_suspect_may_be_purged_before_its_mark_is_durable() {
     let consumer = rig.subscribe(Q, 1);
     rig.credit(Q, consumer, 1);
     rig.turns();
-    rig.handle(Q, Input::Purge { token: 1 });
+    rig.purge(Q);
     rig.send(Q, 1, 4, true);
     rig.turns();
     rig.shrink(Q);

@@ -772,7 +772,7 @@ fn a_large_one_whose_file_cannot_be_read_is_set_aside_and_the_next_is_given() {
         "nobody gets it again"
     );
 
-    rig.handle(Q, Input::Purge { token: 1 });
+    rig.purge(Q);
     rig.flush();
     assert_eq!(rig.queue(Q).stats().damaged, 0);
 
@@ -828,7 +828,7 @@ fn a_bounded_purge_leaves_what_a_consumer_held_at_its_start() {
         let held = rig.receive(Q, consumer, 3);
 
         rig.lend(Q, |queue, _, _| {
-            queue.remove_as(&Remover::default()).purge_below(1, 38)
+            queue.remove_as(&Remover::default()).purge(1, 38)
         });
         rig.dispatch(Q, 2);
         assert_eq!(rig.queue(Q).purges().count(), 1);

@@ -17,6 +17,25 @@ impl Browser {
     }
 }
 
+pub(crate) struct Purge {
+    pub(crate) token: u64,
+    /// The first number that is not meant.
+    pub(crate) below: u64,
+    pub(crate) count: u64,
+    /// What consumers held when the purge's turn came.
+    pub(crate) spared: Option<BTreeSet<u64>>,
+}
+
+impl Purge {
+    pub(crate) fn takes(&self, sequence: u64) -> bool {
+        let is_spared = self
+            .spared
+            .as_ref()
+            .is_some_and(|spared| spared.contains(&sequence));
+        sequence < self.below && !is_spared
+    }
+}
+
 /// A move under way.
 #[derive(Debug)]
 pub(crate) struct Mover {
@@ -53,11 +72,9 @@ impl World {
             moved: 0,
             waiting,
         });
-        self.handle(Input::Move {
-            token,
-            limit,
-            strip_ttl: false,
-        });
+        self.queue
+            .remove_as(&Remover::BROKER)
+            .move_oldest(token, limit, false);
     }
 
     /// Whether something was offered to another queue that may still refuse it.
@@ -120,6 +137,12 @@ impl World {
             .iter()
             .find(|(_, e)| e.state == Is::Ready)
             .map(|(sequence, _)| *sequence)
+    }
+
+    fn next_to_purge(&self, purge: &Purge) -> Option<u64> {
+        let mut entries = self.entries.iter();
+        let next = entries.find(|(sequence, e)| e.state == Is::Ready && purge.takes(**sequence));
+        next.map(|(sequence, _)| *sequence)
     }
 
     // ---- what leaves ----
@@ -355,9 +378,8 @@ impl World {
             .iter()
             .filter(|e| matches!(e, Effect::Purged { .. }))
             .count();
-        let more_to_purge = self.purges.get(purged).is_some_and(|(_, below, _)| {
-            self.oldest_ready()
-                .filter(|sequence| sequence < below)
+        let more_to_purge = self.purges.get(purged).is_some_and(|purge| {
+            self.next_to_purge(purge)
                 .is_none_or(|sequence| self.may_leave(sequence))
         });
         let comes_first = more_to_purge || self.more_to_divert(effects, drops_last);
@@ -480,12 +502,13 @@ impl World {
         !entry.persistent || entry.deliveries > 0 || self.marks.contains(&(sequence / 256))
     }
 
-    /// Whether the oldest one can only be taken out when it is marked, which is on its way.
+    /// Whether the next one can only be taken out when it is marked, which is on its way.
     fn waits_for_mark(&self) -> bool {
-        let Some(sequence) = self
-            .oldest_ready()
-            .filter(|sequence| !self.may_leave(*sequence))
-        else {
+        let next = match self.purges.front() {
+            Some(purge) => self.next_to_purge(purge),
+            None => self.oldest_ready(),
+        };
+        let Some(sequence) = next.filter(|sequence| !self.may_leave(*sequence)) else {
             return false;
         };
         let ticket = self

@@ -227,10 +227,16 @@ impl World {
             19 => self.now_us += 400_000,
             20 => self.reservation(a, b),
             21 if b.is_multiple_of(8) && !self.unstored => {
-                self.purges.push_back((u64::from(a), self.next, 0));
-                self.handle(Input::Purge {
-                    token: u64::from(a),
+                let token = u64::from(a);
+                self.purges.push_back(Purge {
+                    token,
+                    below: self.next,
+                    count: 0,
+                    spared: None,
                 });
+                self.queue
+                    .remove_as(&Remover::BROKER)
+                    .purge(token, u64::MAX);
             }
             22 => self.begin_move(a, b),
             23 | 24 => self.browse(a, b),

@@ -9,14 +9,15 @@ mod outcomes;
 mod parts;
 mod turn;
 
-use admin::{Browser, Mover};
+use admin::{Browser, Mover, Purge};
 use bytes::Bytes;
 use packhorse_model::{
     Content, ContentFormat, EntryKey, Head, HeadFlags, Now, OnFull, Outcome, Overlay, QueueId,
     QueueLimits, QueueName, QueueSettings, Reason, Resident, ReturnCause,
 };
 use packhorse_queue::{
-    Answer, ConsumerId, DeliveryKey, Effect, Enqueue, Input, Limit, Queue, Relocation, Turn,
+    Answer, ConsumerId, DeliveryKey, Effect, Enqueue, Input, Limit, Queue, Relocation, Remover,
+    Turn,
 };
 use packhorse_store::{
     Batch, Blame, Body, Load, Loaded, LoadedBody, Op, PASSED, RecoveredEntry, Stored, Ticket,
@@ -172,8 +173,7 @@ struct World {
     until_us: u64,
     /// That time has come: they pass when something else is to go.
     over: bool,
-    /// Token, first number not meant, entries purged.
-    purges: VecDeque<(u64, u64, u64)>,
+    purges: VecDeque<Purge>,
     limits: QueueLimits,
     /// The dead-letter queue took nothing the last time.
     dead_letter_queue_full: bool,

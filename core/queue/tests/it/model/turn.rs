@@ -169,9 +169,8 @@ impl World {
                     offers.push((offer.key.sequence, letter.reason, letter.deliveries));
                 }
                 Effect::Purged { token, count } => {
-                    let (expected, _, purged) =
-                        self.purges.pop_front().expect("a purge was asked for");
-                    assert_eq!((token, count), (expected, purged));
+                    let purge = self.purges.pop_front().expect("a purge was asked for");
+                    assert_eq!((token, count), (purge.token, purge.count));
                 }
                 Effect::Moved { token, count } => self.move_done(token, count),
                 Effect::Postponed { .. } => panic!("these tests choose their delivery limit"),
@@ -322,9 +321,15 @@ impl World {
             .filter(|s| self.entries.contains_key(s));
         let unmarked: BTreeSet<u64> = there.filter(|s| !self.may_leave(*s)).collect();
 
-        for (index, (_, below, count)) in self.purges.iter_mut().enumerate() {
-            let mine: Vec<u64> = purged.iter().copied().filter(|s| s < below).collect();
-            purged.retain(|s| s >= below);
+        for (index, purge) in self.purges.iter_mut().enumerate() {
+            if returned && index <= done && purge.spared.is_none() {
+                let entries = self.entries.iter();
+                let held =
+                    entries.filter(|(_, e)| matches!(e.state, Is::Acquired(..) | Is::Removing));
+                purge.spared = Some(held.map(|(sequence, _)| *sequence).collect());
+            }
+
+            let mine = Vec::from_iter(purged.extract_if(.., |s| purge.takes(*s)));
             for sequence in mine {
                 let entry = self
                     .entries
@@ -341,14 +346,14 @@ impl World {
                 assert!(free, "{sequence} was not to be purged: {entry:?}");
 
                 work = work.checked_sub(1).expect("work is bounded");
-                *count += 1;
+                purge.count += 1;
                 self.totals.purged += 1;
             }
 
             let left = self.entries.iter().any(|(sequence, e)| {
                 let is_blocked = self.dead_letter_queue_full
                     && matches!(e.state, Is::Relocating { retry: Some(_), .. });
-                sequence < below && (is_blocked || matches!(e.state, Is::Ready | Is::Damaged))
+                purge.takes(*sequence) && (is_blocked || matches!(e.state, Is::Ready | Is::Damaged))
             });
             assert!(index >= done || !left, "a complete purge leaves nothing");
         }

@@ -11,7 +11,8 @@ use packhorse_model::{
     QueueSettings, Resident, ReturnCause, ShardId, TxnId,
 };
 use packhorse_queue::{
-    Answer, ConsumerId, DeliveryKey, Effect, Enqueue, Input, Queue, Relocation, Turn, Window,
+    Answer, ConsumerId, DeliveryKey, Effect, Enqueue, Input, Queue, Relocation, Remover, Turn,
+    Window,
 };
 use packhorse_store::{
     Batch, Event, LargeOp, Load, LoadEntries, Memory, MemoryStore, Op, RESERVE, Recovered,
@@ -239,6 +240,13 @@ impl Rig {
     /// Lets a queue handle an input in the running turn.
     pub(crate) fn handle(&mut self, id: QueueId, input: Input<'_>) -> Answer {
         self.lend(id, |queue, turn, out| queue.handle(input, turn, out))
+    }
+
+    /// Begins a purge of all entries, with the token 1.
+    pub(crate) fn purge(&mut self, id: QueueId) {
+        self.lend(id, |queue, _, _| {
+            queue.remove_as(&Remover::BROKER).purge(1, u64::MAX)
+        });
     }
 
     pub(crate) fn lend<R>(

@@ -73,7 +73,7 @@ fn staged_messages_count_against_the_limits_until_they_are_undone() {
 fn a_purge_leaves_alone_what_transactions_have() {
     for fault in [Fault::None, Fault::Kill(0)] {
         let mut rig = prepared(fault);
-        rig.handle(Q, Input::Purge { token: 1 });
+        rig.purge(Q);
         rig.flush();
         let stats = rig.queue(Q).stats();
         assert_eq!((stats.ready, stats.purged_total), (0, 2));

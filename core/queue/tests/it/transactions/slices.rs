@@ -4,7 +4,9 @@ use packhorse_model::{
     Content, ContentFormat, Head, HeadFlags, Now, Purpose, QueueId, QueueName, QueueSettings,
     Resident, Resolution,
 };
-use packhorse_queue::{ConsumerId, DeliveryKey, Effect, Enqueue, Input, Queue, Stats, Turn};
+use packhorse_queue::{
+    ConsumerId, DeliveryKey, Effect, Enqueue, Input, Queue, Remover, Stats, Turn,
+};
 use packhorse_store::{Batch, RESERVE, Ticket};
 
 use super::txn;
@@ -84,7 +86,7 @@ impl Slices {
         assert_eq!(left, ALL, "an input carries out nothing");
 
         let mut slices = 0;
-        self.handle(Input::Purge { token: 1 });
+        self.queue.remove_as(&Remover::BROKER).purge(1, u64::MAX);
         while left > 0 {
             assert!(self.dispatch(), "there is more to do");
             assert!(
