@@ -678,7 +678,7 @@ impl<S: Store> Shard<S> {
         self.owners
             .queues
             .iter()
-            .map(|queue| queue.resident())
+            .map(|queue| queue.indexed().resident())
             .sum()
     }
 

@@ -565,7 +565,10 @@ impl QueueSet {
         let slots = &self.driver.slots;
         let mut blocked = self.backpressure.blocked_links(slot).len() as u64;
         for source in self.topics.sources_feeding(id) {
-            if slots[source].is_filled_by(slots[slot].occupancy()) {
+            if slots[source]
+                .capacity()
+                .is_filled_by(slots[slot].capacity().occupancy())
+            {
                 blocked += self.backpressure.blocked_links(source).len() as u64;
             }
         }
@@ -645,7 +648,7 @@ impl QueueSet {
             && let Some(id) = paging.unpin(command)
         {
             self.driver
-                .change(cx, id, |queue, _, _| queue.unpin(command));
+                .change(cx, id, |queue, _, _| queue.indexed_mut().unpin(command));
         }
     }
 
@@ -786,7 +789,9 @@ impl QueueSet {
             QueuesMail::PrefixRead(key, start) => {
                 if let Some(is_read) = self.driver.prefixes.on_read(cx, key, start) {
                     self.driver.change(cx, key.queue, |queue, turn, out| {
-                        queue.on_prefix_loaded(key.sequence, is_read, turn, out)
+                        queue
+                            .subscribers_mut()
+                            .on_prefix_loaded(key.sequence, is_read, turn, out)
                     });
                     self.driver.on_prefix_read(cx, key, is_read);
                 }
@@ -928,15 +933,19 @@ impl QueueSet {
             let Some(slot) = self.driver.slots.find(key.queue) else {
                 return true;
             };
-            self.driver.slots[slot].vacate(level, key.sequence, buffer, copy)
+            self.driver.slots[slot]
+                .eviction(buffer)
+                .vacate(level, key.sequence, copy)
         });
 
         // If that is not enough, evict live bodies, and spill non-persistent ones to the store.
         cx.storage.evict(|level, key, buffer, batch| {
             let slot = self.driver.slots.find(key.queue)?;
-            let spilled = self.driver.slots[slot].spill(level, key.sequence, buffer)?;
+            let spilled = self.driver.slots[slot]
+                .eviction(buffer)
+                .spill(level, key.sequence)?;
 
-            self.driver.slots[slot].register(batch);
+            self.driver.slots[slot].entries_mut().register(batch);
             self.driver.relocations.mark_spilled(key);
             if self.driver.paging.is_some() {
                 self.driver.slots.wake(slot);

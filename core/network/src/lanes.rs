@@ -226,7 +226,7 @@ impl Lanes {
     pub fn recover(&mut self, host: &mut Host<'_>, lane: &RecoveredLane) {
         host.queues
             .change(host.cx, lane.id.queue, |queue, turn, _| {
-                queue.recover_lane(lane, turn)
+                queue.lanes_mut().recover_lane(lane, turn)
             });
         self.at(host, lane.id.queue, |queue_lanes, env| {
             queue_lanes.recover(env, lane)
@@ -241,13 +241,15 @@ impl Lanes {
         }
 
         let queues = host.queues.iter();
-        let overfull = queues.filter(|queue| queue.drops_oldest() && queue.is_over_limit());
+        let overfull = queues
+            .filter(|queue| queue.capacity().drops_oldest() && queue.capacity().is_over_limit());
         for id in Vec::from_iter(overfull.map(Queue::id)) {
             self.at(host, id, |queue_lanes, env| {
                 queue_lanes.last_credit.set_all_unknown();
                 let total = queue_lanes.last_credit.total();
-                env.queues
-                    .lend(env.cx, id, |queue, _, _| queue.set_last_peer_credit(total));
+                env.queues.lend(env.cx, id, |queue, _, _| {
+                    queue.entries_mut().set_last_peer_credit(total)
+                });
             });
         }
     }

@@ -12,7 +12,7 @@ use crate::relocate::Relocations;
 use crate::transactions::Transactions;
 
 /// The entries, with the consumers, browsers, transactions and commands that use them.
-pub(crate) struct Activity<'a> {
+pub struct Activity<'a> {
     pub(crate) entries: &'a IndexedEntries,
     pub(crate) transactions: &'a Lazy<Transactions>,
     pub(crate) commands: &'a Lazy<Commands>,
@@ -38,15 +38,16 @@ impl Activity<'_> {
     #[inline]
     pub(crate) fn has_pending_work(&self) -> bool {
         self.transactions.has_decided()
-            || self.entries.base.capacity.drops()
+            || self.entries.base.capacity.drops_oldest()
             || !self.commands.is_empty()
             || self.browsers.len() > 0
             || self.entries.matching().keeps_last_values()
     }
 
-    /// Returns whether the queue has no messages, consumers, browsers, transactions or commands.
+    /// Returns whether the queue has no messages, consumers, browsers, transactions or running
+    /// operations.
     #[inline]
-    pub(crate) fn is_unused(&self) -> bool {
+    pub fn is_unused(&self) -> bool {
         self.entries.counts().live_count() == 0
             && self.entries.consumers().len() + self.browsers.len() == 0
             && self.transactions.undecided().next().is_none()
@@ -62,9 +63,10 @@ impl Activity<'_> {
             || !self.commands.is_empty()
     }
 
-    /// Returns whether nothing that a consumer or browser could get is ready, or about to be.
+    /// Returns whether a drain is complete: nothing that the consumer could get is ready, or about
+    /// to be loaded or returned.
     #[inline]
-    pub(crate) fn is_drained_for(&self, consumer: ConsumerId) -> bool {
+    pub fn is_drained_for(&self, consumer: ConsumerId) -> bool {
         let ready_entries_may_change = self.entries.consumers().leaving().is_some()
             || self.transactions.has_decided()
             || self.entries.awaits_superseding()

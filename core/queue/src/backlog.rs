@@ -10,19 +10,20 @@ use crate::entry::State;
 use crate::indexed::IndexedEntries;
 use crate::limits::Limit;
 use crate::transactions::Transactions;
+use alloc::collections::BTreeMap;
 use packhorse_model::Head;
 
 /// Compares a queue's ready messages with what its consumers would take.
-pub(crate) struct BacklogView<'a> {
+pub struct BacklogView<'a> {
     pub(crate) entries: &'a IndexedEntries,
     pub(crate) transactions: &'a Transactions,
     pub(crate) paused: bool,
 }
 
-impl BacklogView<'_> {
+impl<'a> BacklogView<'a> {
     /// Returns the limit for which a published message must be rejected, if any. `body_length` is
     /// called only for a queue that limits the bodies of its ready messages.
-    pub(crate) fn refuses_publish(
+    pub fn refuses_publish(
         &self,
         head: &Head,
         length: u64,
@@ -69,7 +70,7 @@ impl BacklogView<'_> {
     /// Returns how many more messages of `mean_bytes` fit, including those that consumers would
     /// take at once. Returns `None` unless the queue limits only ready messages and rejects the
     /// excess.
-    pub(crate) fn free_for_backlog(&self, mean_bytes: u64) -> Option<u64> {
+    pub fn free_for_backlog(&self, mean_bytes: u64) -> Option<u64> {
         let capacity = &self.entries.base.capacity;
         if !capacity.rejects_by_backlog() {
             return None;
@@ -90,8 +91,9 @@ impl BacklogView<'_> {
             .saturating_add(self.entries.base.peer_credit().into())
     }
 
-    /// Returns how many messages this node's consumers would take, regardless of content.
-    pub(crate) fn local_demand(&self) -> u64 {
+    /// Returns the part of [`Consumers::max_demand`](crate::Consumers::max_demand) that any message
+    /// can use. Visits every consumer if one has a selector or is exclusive.
+    pub fn local_demand(&self) -> u64 {
         if self.paused {
             return 0;
         }
@@ -127,5 +129,23 @@ impl BacklogView<'_> {
             demand.remote = MAX_BLOCKED_CREDIT;
         }
         demand
+    }
+
+    /// Returns the consumers' credit by selector, where the empty selector matches every message.
+    /// Returns `None` if any message can use any credit.
+    ///
+    /// With `prefetches`, a consumer that has no ready match counts with a credit of at least one.
+    pub fn selector_demand(&self, prefetches: bool) -> Option<BTreeMap<&'a str, u64>> {
+        if !self.has_selector_demand() {
+            return None;
+        }
+        self.entries
+            .matching()
+            .selector_demand(self.entries, prefetches)
+    }
+
+    /// Returns whether [`Self::selector_demand`] would return `Some`.
+    pub fn has_selector_demand(&self) -> bool {
+        !self.paused && self.entries.matching().has_selector_demand()
     }
 }

@@ -71,8 +71,9 @@ impl Consumer {
     }
 }
 
+/// A queue's consumers, with their credit and their deliveries.
 #[derive(Debug, Default)]
-pub(crate) struct Consumers {
+pub struct Consumers {
     all: Slab<Consumer>,
     by_id: SortedMap<ConsumerId, u32>,
     /// The consumers with credit, in round-robin order. One that runs out is removed when it
@@ -126,7 +127,8 @@ impl Consumers {
         index as u32
     }
 
-    pub(crate) fn actor_of(&self, id: ConsumerId) -> Option<&Actor> {
+    /// Returns the names of a consumer and its user.
+    pub fn actor_of(&self, id: ConsumerId) -> Option<&Actor> {
         let index = self.index(id)?;
         Some(&self.get(index).actor)
     }

@@ -281,8 +281,8 @@ impl Entries {
         &self.name
     }
 
-    /// Sets how many messages consumers on other nodes have asked for. Dispatch after setting it to
-    /// 0, because limits and expiry then apply to the messages that were kept for them.
+    /// Sets how many messages consumers on other nodes have asked for, up to 65,535. Dispatch after
+    /// setting it to 0, because limits and expiry then apply to the messages that were kept for them.
     pub fn set_peer_credit(&mut self, credit: u32) {
         self.peer_credit = u16::try_from(credit).unwrap_or(u16::MAX);
     }
@@ -761,6 +761,34 @@ impl Entries {
             return Err("an entry was discarded without a reason");
         }
         Ok(())
+    }
+
+    /// Sets how many messages consumers on other nodes were last known to wait for, also on nodes that
+    /// are out of contact. The queue does not drop those. Dispatch after lowering it.
+    pub fn set_last_peer_credit(&mut self, credit: u16) {
+        self.last_peer_credit = credit;
+    }
+
+    /// Returns what [`Self::set_last_peer_credit`] has set.
+    pub fn last_peer_credit(&self) -> u16 {
+        self.last_peer_credit
+    }
+
+    /// Sets whether [`Self::last_peer_credit`] also keeps messages from expiring. Dispatch after
+    /// clearing it.
+    pub fn set_last_peer_credit_recent(&mut self, is_recent: bool) {
+        self.is_last_peer_credit_recent = is_recent;
+    }
+
+    /// Returns what [`Self::set_last_peer_credit_recent`] has set.
+    pub fn is_last_peer_credit_recent(&self) -> bool {
+        self.is_last_peer_credit_recent
+    }
+
+    /// Returns whether a non-persistent entry has become ready since the queue was last empty.
+    #[inline]
+    pub fn may_have_non_persistent(&self) -> bool {
+        self.may_have_non_persistent
     }
 }
 

@@ -11,7 +11,7 @@ use crate::transactions::Transactions;
 use packhorse_model::{Head, Resident, Sequence};
 
 /// The eviction of one buffer, with everything in a queue that may refer to it.
-pub(crate) struct Eviction<'a> {
+pub struct Eviction<'a> {
     pub(crate) buffer: u64,
     pub(crate) entries: &'a mut IndexedEntries,
     pub(crate) transactions: &'a mut Lazy<Transactions>,
@@ -19,9 +19,11 @@ pub(crate) struct Eviction<'a> {
 }
 
 impl Eviction<'_> {
-    /// Counts an entry as stored and returns its head and body, if the buffer has the only copy.
+    /// Returns an entry's head and body if `buffer`, which the shard is about to evict, has the
+    /// only copy. The caller must then write a volatile `Enqueue` in the turn's batch, because the
+    /// entry now counts as stored.
     #[inline]
-    pub(crate) fn spill(self, level: u8, sequence: Sequence) -> Option<(Head, Resident)> {
+    pub fn spill(self, level: u8, sequence: Sequence) -> Option<(Head, Resident)> {
         let Some(place) = self.entries.find(level, sequence) else {
             return self.transactions.spill_ending(sequence, self.buffer);
         };
@@ -37,10 +39,11 @@ impl Eviction<'_> {
         Some((head, body))
     }
 
-    /// Replaces an entry's body by a `copy`, if the buffer has the only one. Returns false if the
-    /// entry may still need the buffer.
+    /// Replaces an entry's body by a `copy` if `buffer` has the only one. Returns false if the
+    /// entry may still need the buffer, because a relocation or a commit in progress refers to it
+    /// too.
     #[inline]
-    pub(crate) fn vacate(
+    pub fn vacate(
         self,
         level: u8,
         sequence: Sequence,

@@ -432,8 +432,9 @@ impl IndexedEntries {
 
     // Consumers.
 
+    /// Returns the consumers, without browsers.
     #[inline]
-    pub(crate) fn consumers(&self) -> &Consumers {
+    pub fn consumers(&self) -> &Consumers {
         &self.consumers
     }
 
@@ -607,5 +608,11 @@ impl IndexedEntries {
         self.base.audit_counts(counted, bytes)?;
         self.timers.audit(&self.base, &self.pager, relocating)?;
         self.consumers.audit()
+    }
+
+    /// Returns how fast a consumer works, at this broker time.
+    pub fn pace_of(&self, consumer: ConsumerId, now_ms: u64) -> Option<crate::Pace> {
+        self.consumers()
+            .pace_of(consumer, self.base.histories(), now_ms)
     }
 }

@@ -118,7 +118,7 @@ pub enum Input<'a> {
     /// effect (invariant 2).
     ///
     /// The outcome's annotations replace all earlier ones. The queue cannot decode them, so the
-    /// front end must first merge them with [`crate::Queue::overlay`].
+    /// front end must first merge them with [`Entries::overlay`](crate::Entries::overlay).
     Settle {
         /// The delivery.
         key: DeliveryKey,
@@ -417,8 +417,9 @@ impl Deliver {
         self.packed.content()
     }
 
-    /// Returns whether the message has an overlay, which [`crate::Queue::overlay`] returns. A
-    /// pre-settled entry is already gone, so its overlay is in the preceding [`Effect::Overlay`].
+    /// Returns whether the message has an overlay, which
+    /// [`Entries::overlay`](crate::Entries::overlay) returns. A pre-settled entry is already gone,
+    /// so its overlay is in the preceding [`Effect::Overlay`].
     pub fn has_overlay(&self) -> bool {
         self.packed.has(Flag::Overlay)
     }

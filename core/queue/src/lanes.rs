@@ -15,6 +15,7 @@ mod cursor;
 mod interleaving;
 mod leave;
 mod resolve;
+mod view;
 
 pub(crate) use arrive::Arrivals;
 pub use arrive::{Arrival, Arrived};
@@ -22,9 +23,9 @@ pub(crate) use cursor::Returns;
 pub use cursor::{Backlog, LaneCursor};
 pub use interleaving::Interleaving;
 pub(crate) use interleaving::{RemoteEntries, Verdict};
-pub use leave::{Departed, Departure};
-pub(crate) use leave::{Departures, has_delayed_non_persistent};
+pub use leave::{Departed, Departure, Departures};
 pub use resolve::{Reclaim, Resolved};
+pub use view::LanesMut;
 
 use crate::entry::{Event, State};
 use crate::footprint::Empty;
@@ -36,8 +37,9 @@ use core::ops::Range;
 use packhorse_model::{LaneId, Sequence, SortedMap};
 use packhorse_store::{Handover, HandoverRun, OriginRun, RecoveredLane, Runs};
 
+/// The handovers of a queue that no peer has answered yet.
 #[derive(Debug, Default)]
-pub(crate) struct Lanes {
+pub struct Lanes {
     /// Unanswered handovers by lane and epoch. No value is empty.
     handovers: SortedMap<(LaneId, u64), Runs<Handover>>,
 }
@@ -79,14 +81,15 @@ impl Lanes {
         slot.packed.history != NONE && self.handover_of(slot.sequence).is_some()
     }
 
-    pub(crate) fn handovers(&self, lane: LaneId) -> impl Iterator<Item = (u64, &HandoverRun)> {
+    /// The unanswered handovers of a lane with their epochs, ascending.
+    pub fn handovers(&self, lane: LaneId) -> impl Iterator<Item = (u64, &HandoverRun)> {
         let epochs = self.handovers.range((lane, 0)..=(lane, u64::MAX));
         epochs.flat_map(|((_, epoch), runs)| runs.iter_from(0).map(|run| (*epoch, run)))
     }
 
     /// Returns the lane over which an entry is moving. Without a `sequence`, returns any lane that
     /// has a moving entry.
-    pub(crate) fn lane_of(&self, sequence: Option<Sequence>) -> Option<LaneId> {
+    pub fn lane_of(&self, sequence: Option<Sequence>) -> Option<LaneId> {
         let is_match = |run: &HandoverRun| {
             run.tag == Handover::Moving && sequence.is_none_or(|at| run.key_of(at).is_some())
         };
@@ -96,14 +99,16 @@ impl Lanes {
             .map(|((lane, _), _)| *lane)
     }
 
-    pub(crate) fn moving_runs(&self) -> impl Iterator<Item = (LaneId, u64, &HandoverRun)> {
+    /// Returns the handovers of all moving entries, with their lanes and epochs.
+    pub fn moving_runs(&self) -> impl Iterator<Item = (LaneId, u64, &HandoverRun)> {
         self.handovers.iter().flat_map(|(&(lane, epoch), runs)| {
             let moving = runs.iter_from(0).filter(|run| run.tag == Handover::Moving);
             moving.map(move |run| (lane, epoch, run))
         })
     }
 
-    pub(crate) fn moving_on(&self, lane: LaneId) -> u64 {
+    /// The number of entries that are moving over a lane.
+    pub fn moving_on(&self, lane: LaneId) -> u64 {
         self.handovers(lane)
             .filter(|(_, run)| run.tag == Handover::Moving)
             .map(|(_, run)| run.count)

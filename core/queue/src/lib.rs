@@ -11,8 +11,8 @@
 //! 1. `entry`: the states and their transitions.
 //! 2. `slot`, `list` and `history`: how entries are kept in memory.
 //! 3. `limits`, `entries` and `indexed`: the three layers of a queue's state.
-//! 4. `queue`: the public methods, which call the owner of each feature
-//!    (`docs/decisions/0044-queue-owners.md`). `queue::inputs` does so for each [`Input`].
+//! 4. `queue`: holds the owner of each feature, and lends them out as views
+//!    (`docs/decisions/0044-queue-owners.md`). `queue::inputs` passes each [`Input`] to one.
 //! 5. `intake`, `dispatch_pass`, `dispatch`, `settle` and `verdict`: the path of a message.
 //!
 //! # Terms
@@ -92,18 +92,21 @@ mod turns;
 mod verdict;
 mod waits;
 
-pub use consumers::ConsumerId;
-pub use consumers::Pace;
+pub use activity::Activity;
+pub use backlog::BacklogView;
+pub use consumers::{ConsumerId, Consumers, Pace};
 pub use counts::Stats;
 pub use discard::{DiscardReason, Discards};
 pub use duplicates::{IdBounds, Known, KnownIds};
 pub use entries::Entries;
+pub use eviction::Eviction;
 pub use footprint::{Empty, Lazy};
 pub use indexed::IndexedEntries;
 pub use input::{Answer, Deliver, DeliveryKey, Effect, Enqueue, Gathered, Input, Relocation, Turn};
 pub use inspect::EntryView;
 pub use lanes::{
-    Arrival, Arrived, Backlog, Departed, Departure, Interleaving, LaneCursor, Reclaim, Resolved,
+    Arrival, Arrived, Backlog, Departed, Departure, Departures, Interleaving, LaneCursor, Lanes,
+    LanesMut, Reclaim, Resolved,
 };
 pub use latency::{Histogram, Latency};
 pub use limits::{Capacity, Limit, OpenWork, Overflow};
@@ -118,6 +121,7 @@ pub use retention::{
     RetentionRef, Section, mark_ttl, with_marked_ttl,
 };
 pub use settle::EarlierDeliveries;
-pub use timers::{BACKOFF_KIND, Backoff};
-pub use transactions::PartItem;
+pub use subscribers::{Subscribers, SubscribersRef};
+pub use timers::{BACKOFF_KIND, Backoff, Timers};
+pub use transactions::{PartItem, Transactions};
 pub use turns::{Contenders, LocalTurns};

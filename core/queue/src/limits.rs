@@ -294,7 +294,7 @@ impl Capacity {
     pub fn fits(&self, length: u64) -> bool {
         // The sizes of bodies are only lower bounds, so this counts whole messages.
         let (_, bytes) = self.counts.live();
-        let may_drop = self.drops() && bytes.saturating_add(length) > self.limits.bytes;
+        let may_drop = self.drops_oldest() && bytes.saturating_add(length) > self.limits.bytes;
         !may_drop && self.full_for(length).is_none()
     }
 
@@ -393,7 +393,7 @@ impl Capacity {
     ) -> Overflow {
         let mut proposed = Capacity::default();
         proposed.set_limits(policy, dead_letters, fans_out);
-        if !proposed.drops() {
+        if !proposed.drops_oldest() {
             return Overflow::default();
         }
 
@@ -418,8 +418,8 @@ impl Capacity {
         }
     }
 
-    /// Returns whether the queue drops its oldest entries when it is full.
-    pub(crate) fn drops(&self) -> bool {
+    /// Returns whether the queue has a limit at which it drops its oldest entries.
+    pub fn drops_oldest(&self) -> bool {
         self.limited() && self.limits.on_full == OnFull::DropOldest
     }
 
@@ -427,7 +427,7 @@ impl Capacity {
     /// other queues do not count. A limit on ready messages also ignores the `awaited` ones, for
     /// which consumers have credit.
     pub(crate) fn overflows(&self, leaving: Usage, awaited: u64) -> bool {
-        if !self.drops() {
+        if !self.drops_oldest() {
             return false;
         }
 

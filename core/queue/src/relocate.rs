@@ -23,6 +23,7 @@ use crate::entry::{Event, State};
 use crate::footprint::Empty;
 use crate::indexed::IndexedEntries;
 use crate::input::{DeliveryKey, Effect, Relocation, Turn};
+use crate::inspect::EntryView;
 use crate::limits::Usage;
 use crate::list::Place;
 use crate::marks::Marks;
@@ -108,7 +109,7 @@ fn ends_delivery(reason: Reason) -> bool {
 
 /// The entries that are on their way to other queues.
 #[derive(Debug, Default)]
-pub(crate) struct Relocations {
+pub struct Relocations {
     pending: SortedMap<(u8, Sequence), PendingRelocation>,
     /// The total content length of the pending entries.
     bytes: u64,
@@ -535,6 +536,31 @@ impl Relocations {
             self.divert(cx, level, place, cause);
         }
         true
+    }
+
+    /// Returns whether the dead-letter queue refused the last entry that it was offered.
+    pub fn dead_letter_queue_full(&self) -> bool {
+        self.dead_letter_queue().is_full()
+    }
+
+    /// How many entries wait because their dead-letter queue cannot take them.
+    pub fn waiting_for_room(&self) -> u64 {
+        self.dead_letter_queue().blocked()
+    }
+
+    /// Returns how many expired entries wait because the expiry queue cannot take them.
+    pub fn waiting_for_expiry_queue(&self) -> u64 {
+        self.expiry_queue().blocked()
+    }
+
+    /// Returns whether an entry is being offered to another queue, or waits for capacity there.
+    pub fn is_relocating(&self, sequence: Sequence) -> bool {
+        (0..10).any(|level| self.contains(level, sequence))
+    }
+
+    /// Returns why an entry is on its way to a dead-letter or expiry queue, if it is.
+    pub fn leaves_for(&self, entry: &EntryView<'_>) -> Option<Reason> {
+        self.reason(entry.head.level(), entry.sequence)
     }
 }
 

@@ -12,13 +12,15 @@ use packhorse_model::{ReturnCause, Sequence};
 use packhorse_store::Loaded;
 
 /// The consumers and the browsers of a queue.
-pub(crate) struct Subscribers<'a> {
+pub struct Subscribers<'a> {
     pub(crate) entries: &'a mut IndexedEntries,
     pub(crate) browsers: &'a mut Lazy<Browsers>,
 }
 
 impl Subscribers<'_> {
-    pub(crate) fn set_options(self, id: ConsumerId, mut options: ConsumerOptions) {
+    /// Gives a consumer or browser its options, directly after it has subscribed. A browser uses
+    /// only the selector.
+    pub fn set_options(self, id: ConsumerId, mut options: ConsumerOptions) {
         // The actor has no effect on dispatch, so it must not make the queue use a matcher.
         let actor = core::mem::take(&mut options.actor);
         if let Some(index) = self.entries.consumers().index(id) {
@@ -45,9 +47,10 @@ impl Subscribers<'_> {
         }
     }
 
-    /// Sets the credit that a consumer will get as soon as its present credit is used.
+    /// Sets the credit that a consumer will get as soon as its present credit is used. Call it
+    /// after [`Input::Credit`], which resets it.
     #[inline]
-    pub(crate) fn expect_credit(self, id: ConsumerId, further: u32) {
+    pub fn expect_credit(self, id: ConsumerId, further: u32) {
         if self.entries.consumers().len() > 0 {
             self.entries.consumers_mut().set_next_credit(id, further);
         }
@@ -71,9 +74,10 @@ impl Subscribers<'_> {
         self.entries.on_loaded(buffer, loaded, skip, turn, out);
     }
 
-    /// As [`Self::on_bodies_loaded`], for the start of a large message.
+    /// Continues after [`Contents::inspect`] has read the start of a large message. An unreadable
+    /// one is set aside.
     #[inline]
-    pub(crate) fn on_prefix_loaded(
+    pub fn on_prefix_loaded(
         self,
         sequence: Sequence,
         readable: bool,
@@ -99,14 +103,15 @@ impl Subscribers<'_> {
 }
 
 /// As [`Subscribers`], for reading.
-pub(crate) struct SubscribersRef<'a> {
+pub struct SubscribersRef<'a> {
     pub(crate) entries: &'a IndexedEntries,
     pub(crate) browsers: &'a Lazy<Browsers>,
 }
 
 impl<'a> SubscribersRef<'a> {
+    /// Credit that a consumer has left.
     #[inline]
-    pub(crate) fn credit_of(self, id: ConsumerId) -> u64 {
+    pub fn credit_of(self, id: ConsumerId) -> u64 {
         match self.entries.consumers().index(id) {
             Some(index) => self.entries.consumers().get(index).credit(),
             None => self.browsers.credit_of(id),
@@ -115,7 +120,7 @@ impl<'a> SubscribersRef<'a> {
 
     /// Returns the options of a consumer or browser. `None` stands for the defaults.
     #[inline]
-    pub(crate) fn options(self, id: ConsumerId) -> Option<&'a ConsumerOptions> {
+    pub fn options(self, id: ConsumerId) -> Option<&'a ConsumerOptions> {
         self.browsers
             .options(id)
             .or_else(|| self.entries.matching().options(id))

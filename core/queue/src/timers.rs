@@ -53,8 +53,9 @@ pub(crate) enum TimerKind {
     Expiry,
 }
 
+/// The delays, back-offs and expiry times of a queue's entries.
 #[derive(Debug, Default)]
-pub(crate) struct Timers {
+pub struct Timers {
     /// Scheduled entries, by the end of their delay or back-off.
     delayed: SortedSet<Timer>,
     /// The due times of the entries in back-off. Other times follow from an entry's head.
@@ -133,7 +134,7 @@ impl Timers {
     }
 
     /// Returns whether a ready entry in memory can expire.
-    pub(crate) fn has_expiring(&self) -> bool {
+    pub fn has_expiring(&self) -> bool {
         !self.expiring.is_empty() || self.has_deferred()
     }
 

@@ -65,8 +65,9 @@ pub enum PartItem {
 /// A new part preallocates memory only while fewer parts than this are undecided.
 const PREALLOCATED_PARTS: usize = 16;
 
+/// The parts that transactions have in a queue.
 #[derive(Debug, Default)]
-pub(crate) struct Transactions {
+pub struct Transactions {
     /// The undecided parts.
     parts: Recent<TxnId, Part>,
     /// The decided parts, in the order in which they are carried out.
@@ -159,15 +160,18 @@ impl Transactions {
         self.waits.insert((ticket, txn));
     }
 
-    pub(crate) fn undecided(&self) -> impl Iterator<Item = TxnId> + '_ {
+    /// The transactions that have a part here and are not decided.
+    pub fn undecided(&self) -> impl Iterator<Item = TxnId> + '_ {
         self.parts.keys().copied()
     }
 
-    pub(crate) fn is_rolled_back(&self, txn: TxnId) -> bool {
+    /// Returns whether the transaction was rolled back before all of its operations arrived.
+    pub fn is_rolled_back(&self, txn: TxnId) -> bool {
         self.to_drop.contains_key(&txn)
     }
 
-    pub(crate) fn rolling_back(&self) -> u64 {
+    /// Returns the number of staged messages that are rolled back but still counted.
+    pub fn rolling_back(&self) -> u64 {
         self.ending
             .iter()
             .map(|ending| ending.rolling_back() as u64)
@@ -256,17 +260,20 @@ impl Transactions {
         self.parts.values().map(|part| part.adds.len() as u64).sum()
     }
 
-    pub(crate) fn is_open(&self, txn: TxnId) -> bool {
+    /// Returns whether the transaction has operations in this queue and can still add more.
+    pub fn is_open(&self, txn: TxnId) -> bool {
         self.parts.get(&txn).is_some_and(|part| !part.closed)
     }
 
-    pub(crate) fn has_consumed(&self, txn: TxnId) -> bool {
+    /// Returns whether an undecided transaction has consumed from this queue.
+    pub fn has_consumed(&self, txn: TxnId) -> bool {
         self.parts
             .get(&txn)
             .is_some_and(|part| !part.removes.is_empty())
     }
 
-    pub(crate) fn settled_in(&self, sequence: Sequence) -> Option<TxnId> {
+    /// Returns the undecided transaction in which an entry was settled. Visits all such entries.
+    pub fn settled_in(&self, sequence: Sequence) -> Option<TxnId> {
         let mut parts = self.parts.iter();
         parts
             .find(|(_, part)| {

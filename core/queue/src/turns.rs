@@ -23,7 +23,7 @@ impl LocalTurns {
     /// Returns the consumers that are next in line.
     pub fn contenders(queue: &Queue) -> Contenders {
         let consumers = queue.indexed().consumers();
-        if !queue.is_matching() {
+        if !queue.indexed().is_matching() {
             return Contenders {
                 count: consumers.len() as u32,
                 priority: 0,
@@ -31,7 +31,7 @@ impl LocalTurns {
         }
 
         let priority_of = |id| {
-            let options = queue.consumer_options(id);
+            let options = queue.subscribers().options(id);
             options.map_or(0, |options| options.priority)
         };
         let best = consumers
@@ -43,6 +43,7 @@ impl LocalTurns {
         };
 
         let equals = queue
+            .indexed()
             .consumer_ids()
             .filter(|id| priority_of(*id) == priority);
         Contenders {

@@ -23,8 +23,9 @@ impl Executor<'_> {
     pub(super) fn explain(&mut self, id: u64, name: &str, sequence: Option<Sequence>) -> Step {
         let queue = self.find(name)?;
         let subject = sequence.or_else(|| {
-            self.queues
-                .lend(self.cx, queue, |queue, _, _| queue.first_ready())?
+            self.queues.lend(self.cx, queue, |queue, _, _| {
+                queue.indexed_mut().first_ready()
+            })?
         });
         // Scan just that one message, or an empty range if there is none.
         let from = subject.unwrap_or(0);
@@ -85,25 +86,29 @@ impl Executor<'_> {
             self.target_full(queue, Reason::Expired),
             queue.prepared().next().map(Cause::InDoubt),
             queue
+                .lanes()
                 .lane_of(None)
                 .map(|lane| Cause::Moving(outgoing_lane_id(lane))),
             slice
                 .messages
                 .first()
                 .and_then(|message| cause_for_all(queue).or_else(|| self.cause_of(queue, message))),
-            queue.any_damaged().map(Cause::Damaged),
+            queue.entries().any_damaged().map(Cause::Damaged),
             queue
+                .indexed()
                 .longest_held()
                 .and_then(|entry| self.holder(&entry))
                 .map(Cause::Held),
             queue
                 .transactions()
-                .find(|txn| queue.is_open(*txn))
+                .undecided()
+                .find(|txn| queue.transactions().is_open(*txn))
                 .map(Cause::InTransaction),
             queue
+                .indexed()
                 .next_due_ms()
                 .map(|due_ms| Cause::Scheduled(due_ms.saturating_sub(self.cx.broker_ms()))),
-            (queue.full().is_some() && queue.on_full() != OnFull::DropOldest)
+            (queue.capacity().full().is_some() && queue.capacity().on_full() != OnFull::DropOldest)
                 .then_some(Cause::Full),
         ];
 
@@ -135,18 +140,20 @@ impl Executor<'_> {
 
     fn describe_consumers(&self, queue: &Queue) -> Vec<ConsumerReport> {
         let now_ms = self.cx.broker_ms();
-        let with_pace = |consumer| Some((consumer, queue.pace_of(consumer, now_ms)?));
-        let mut consumers = Vec::from_iter(queue.consumer_ids().filter_map(with_pace));
+        let with_pace = |consumer| Some((consumer, queue.indexed().pace_of(consumer, now_ms)?));
+        let mut consumers = Vec::from_iter(queue.indexed().consumer_ids().filter_map(with_pace));
         sort_by_key(&mut consumers, |(_, pace)| Reverse(pace.held_ms));
         consumers.truncate(LISTED_CONSUMERS);
 
         let mut reports = Vec::new();
         for (consumer, pace) in consumers {
-            let options = queue.consumer_options(consumer);
+            let options = queue.subscribers().options(consumer);
             let selector = options.and_then(|options| options.selector.as_deref());
             reports.push(ConsumerReport {
                 link: self.link_id(consumer),
                 client: queue
+                    .indexed()
+                    .consumers()
                     .actor_of(consumer)
                     .map_or("", |actor| actor.consumer())
                     .into(),
@@ -159,7 +166,7 @@ impl Executor<'_> {
 
     /// Returns what a message waits for, or `None` if it has left the queue since it was read.
     fn cause_of(&self, queue: &Queue, message: &MessageReport) -> Option<Cause> {
-        let entry = queue.entry(message.sequence)?;
+        let entry = queue.indexed().entry(message.sequence)?;
         let cause = match entry.state {
             State::Damaged => Some(Cause::Damaged(entry.sequence)),
 
@@ -175,12 +182,15 @@ impl Executor<'_> {
                 message.due_in_ms.map(Cause::Scheduled)
             }
             State::Scheduled => queue
+                .relocations()
                 .leaves_for(&entry)
                 .and_then(|reason| self.target_full(queue, reason)),
             State::Removing => queue
+                .transactions()
                 .settled_in(entry.sequence)
                 .map(|txn| undecided(queue, txn)),
             State::Moving => queue
+                .lanes()
                 .lane_of(Some(entry.sequence))
                 .map(|lane| Cause::Moving(outgoing_lane_id(lane))),
             State::Staged | State::Gone => None,
@@ -197,7 +207,7 @@ impl Executor<'_> {
         message: &MessageReport,
     ) -> Option<Cause> {
         if let Some(group) = message.stored().group()
-            && queue.group_peer(&group).is_some()
+            && queue.indexed().group_peer(&group).is_some()
         {
             return Some(Cause::GroupAtPeer(group));
         }
@@ -210,7 +220,7 @@ impl Executor<'_> {
                     .map(|home| packhorse_network::lanes::node_name(self.cx, home)),
             ));
         }
-        if queue.consumer_ids().next().is_none() {
+        if queue.indexed().consumer_ids().next().is_none() {
             // A borrowed message can reach the consumers of other nodes only through its home.
             let home = Gate::of(queue).and_then(|gate| self.cx.members.others.get(&gate.home?));
             if let Some(home) = home
@@ -232,13 +242,14 @@ impl Executor<'_> {
         entry: &EntryView<'_>,
         message: &MessageReport,
     ) -> Option<Cause> {
-        let selector = |consumer| queue.consumer_options(consumer)?.selector.as_deref();
+        let selector = |consumer| queue.subscribers().options(consumer)?.selector.as_deref();
         let selects = |consumer: &ConsumerId| {
             selector(*consumer).is_none_or(|selector| message.matches(selector))
         };
-        let mut candidates: Vec<_> = queue.consumer_ids().filter(selects).collect();
+        let mut candidates: Vec<_> = queue.indexed().consumer_ids().filter(selects).collect();
         let Some(&first) = candidates.first() else {
             let selectors = queue
+                .indexed()
                 .consumer_ids()
                 .filter_map(selector)
                 .take(QUOTED_SELECTORS);
@@ -247,20 +258,20 @@ impl Executor<'_> {
             ));
         };
 
-        candidates.retain(|consumer| !queue.has_refused(*consumer, entry));
+        candidates.retain(|consumer| !queue.indexed().has_refused(*consumer, entry));
         let Some(&willing) = candidates.first() else {
             return Some(Cause::Refused(self.link_id(first)));
         };
 
-        candidates.retain(|consumer| queue.credit_of(*consumer) > 0);
-        if let Some(exclusive) = queue.exclusive_consumer() {
+        candidates.retain(|consumer| queue.subscribers().credit_of(*consumer) > 0);
+        if let Some(exclusive) = queue.indexed().exclusive_consumer() {
             if candidates.contains(&exclusive) {
                 return None;
             }
             return Some(Cause::ExclusiveConsumer(self.link_id(exclusive)));
         }
         if let Some(group) = message.stored().group()
-            && let Some(owner) = queue.group_owner(&group)
+            && let Some(owner) = queue.indexed().group_owner(&group)
         {
             if candidates.contains(&owner) {
                 return None;
@@ -271,7 +282,10 @@ impl Executor<'_> {
             });
         }
 
-        let oldest = queue.longest_held().and_then(|entry| self.holder(&entry));
+        let oldest = queue
+            .indexed()
+            .longest_held()
+            .and_then(|entry| self.holder(&entry));
         if !candidates.is_empty() {
             return None;
         }
@@ -291,9 +305,9 @@ impl Executor<'_> {
     /// Returns a cause if messages wait for space in the dead-letter or expiry queue for `reason`.
     fn target_full(&self, queue: &Queue, reason: Reason) -> Option<Cause> {
         let waiting = if reason == Reason::Expired {
-            queue.waiting_for_expiry_queue()
+            queue.relocations().waiting_for_expiry_queue()
         } else {
-            queue.waiting_for_room()
+            queue.relocations().waiting_for_room()
         };
         if waiting == 0 {
             return None;
@@ -311,8 +325,9 @@ impl Executor<'_> {
 
 /// Returns what holds back every ready message of a queue, whatever its content.
 fn cause_for_all(queue: &Queue) -> Option<Cause> {
-    let has_no_taker =
-        queue.consumer_ids().next().is_none() && !queue.has_groups() && Gate::of(queue).is_none();
+    let has_no_taker = queue.indexed().consumer_ids().next().is_none()
+        && !queue.indexed().has_groups()
+        && Gate::of(queue).is_none();
     if queue.is_paused() {
         Some(Cause::Paused)
     } else if has_no_taker {

@@ -99,7 +99,7 @@ impl Executor<'_> {
 
         let mut preview = QueuePreview::default();
         preview.name = queue.name().to_string();
-        preview.overflow = queue.overflow_under(after);
+        preview.overflow = queue.entries().overflow_under(after);
         preview.discards_overflow = is_rerouted(after) && !revision.has_dead_letter_exchange;
 
         if changed("last_value_key").is_some() && after.last_value_key.is_some() {

@@ -85,7 +85,7 @@ impl Executor<'_> {
         }
 
         let stats = queue.stats();
-        let messages = stats.depth + stats.staged - queue.rolling_back();
+        let messages = stats.depth + stats.staged - queue.transactions().rolling_back();
 
         // The agent deletes queues for clients, whose `if-empty` ignores uncommitted messages. The
         // commits of those messages then fail, so nothing confirmed is lost.
@@ -169,7 +169,7 @@ impl Executor<'_> {
                 && topics.exact_subscriptions(queue.name()).next().is_some();
             let is_in_use = topics.has_subscribers(id)
                 || has_subscriptions
-                || queue.transactions().next().is_some()
+                || queue.transactions().undecided().next().is_some()
                 || self.admin.emptying.values().any(|source| *source == id);
 
             if is_in_use {
@@ -285,6 +285,7 @@ impl Executor<'_> {
 fn count_uncommitted(queue: &Queue) -> u64 {
     let items = queue
         .transactions()
+        .undecided()
         .flat_map(|txn| queue.part(txn, 0, usize::MAX));
     items
         .filter(|item| matches!(item, PartItem::Add { .. }))

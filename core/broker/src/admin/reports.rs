@@ -82,7 +82,8 @@ impl Executor<'_> {
     pub(super) fn list_dead_letter_queues(&self, user: &Principal) -> Reply {
         let letter_queues = self.topology.letter_queues();
         let in_use = self.queues.iter().filter(|queue| {
-            let has_letters = queue.dead_letters() || letter_queues.contains(queue.name().as_str());
+            let has_letters =
+                queue.entries().dead_letters() || letter_queues.contains(queue.name().as_str());
             has_letters && queue.stats().depth > 0
         });
         let readable = in_use.filter(|queue| {
@@ -150,7 +151,7 @@ impl Executor<'_> {
             oldest_age_ms: stats
                 .oldest_arrived_ms
                 .map(|at| self.cx.broker_ms().saturating_sub(at)),
-            full: queue.full(),
+            full: queue.capacity().full(),
         }
     }
 }
@@ -158,7 +159,7 @@ impl Executor<'_> {
 /// Adds a queue's alarms and its in-doubt work to the report of its shard.
 fn add_queue_to_report(report: &mut ShardReport, queue: &Queue) {
     let name = queue.name();
-    if let waiting @ 1.. = queue.waiting_for_room() {
+    if let waiting @ 1.. = queue.relocations().waiting_for_room() {
         let text = format!(
             "queue \"{name}\": {waiting} messages wait here because their dead-letter queue cannot take them"
         );
@@ -167,7 +168,7 @@ fn add_queue_to_report(report: &mut ShardReport, queue: &Queue) {
             text,
         });
     }
-    if let waiting @ 1.. = queue.waiting_for_expiry_queue() {
+    if let waiting @ 1.. = queue.relocations().waiting_for_expiry_queue() {
         let text = format!(
             "queue \"{name}\": {waiting} expired messages wait here for room in the expiry queue"
         );

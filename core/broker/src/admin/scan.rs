@@ -126,10 +126,14 @@ impl Executor<'_> {
         purpose: Purpose,
     ) -> Result<bool, Refusal> {
         let queue = self.local_queue(name)?;
-        let resident = queue.entries(scan.from).next().map(|entry| entry.sequence);
+        let resident = queue
+            .indexed()
+            .entries(scan.from)
+            .next()
+            .map(|entry| entry.sequence);
         let first = resident
             .into_iter()
-            .chain(queue.first_paged(scan.from))
+            .chain(queue.indexed().first_paged(scan.from))
             .min()
             .unwrap_or(scan.below);
 
@@ -141,7 +145,7 @@ impl Executor<'_> {
                 Purpose::ExplainQueue => MessageCommand::Explain(None),
             },
         };
-        let below = scan.below.min(queue.next_sequence());
+        let below = scan.below.min(queue.entries().next_sequence());
         let sequences = (first..below).take(SLICE_MESSAGES);
         let queue = queue.id();
         Ok(self.queues.pin(self.cx, id, queue, sequences, retry))
@@ -156,9 +160,10 @@ impl Executor<'_> {
 
         self.cx.storage.seal_volatile();
         let queue = self.local_queue(name)?;
-        let mut slice = Slice::new(self.queue_report(queue), queue.next_sequence());
+        let mut slice = Slice::new(self.queue_report(queue), queue.entries().next_sequence());
         // The slice ends before the first entry that is not in memory.
         slice.next = queue
+            .indexed()
             .first_paged(scan.from)
             .filter(|paged| *paged < scan.below);
 
@@ -167,6 +172,7 @@ impl Executor<'_> {
         let mut bytes = 0;
         let below = slice.next.unwrap_or(scan.below);
         for entry in queue
+            .indexed()
             .entries(scan.from)
             .take_while(|entry| entry.sequence < below)
         {
@@ -232,6 +238,7 @@ impl Executor<'_> {
         report.attempts = entry.attempts;
         report.holder = self.holder(entry);
         report.due_in_ms = queue
+            .indexed()
             .due_ms(entry.head.level(), entry.sequence)
             .map(|due_ms| due_ms.saturating_sub(now_ms));
         report
@@ -344,8 +351,8 @@ impl Executor<'_> {
         // otherwise look damaged.
         slice.messages.retain(|message| {
             message.content.is_some()
-                || queue.entry(message.sequence).is_some()
-                || queue.is_paged(message.sequence)
+                || queue.indexed().entry(message.sequence).is_some()
+                || queue.indexed().is_paged(message.sequence)
         });
         select_letters(&scan, &mut slice);
 

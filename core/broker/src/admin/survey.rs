@@ -25,7 +25,7 @@ impl Executor<'_> {
         {
             let statistics = self.statistics(queue, &letter_queues);
             survey.all.add(&statistics);
-            survey.latency.add(&queue.latency());
+            survey.latency.add(&queue.capacity().latency());
             if statistics.dead_letters {
                 survey.dead_letters += statistics.counters.depth;
             }
@@ -46,7 +46,7 @@ impl Executor<'_> {
                 queue.id(),
                 queue.name().to_string(),
                 self.statistics(queue, &letter_queues),
-                queue.latency(),
+                queue.capacity().latency(),
             )
         }));
         survey
@@ -88,16 +88,16 @@ impl Executor<'_> {
             ..counters(&stats)
         };
         statistics.oldest_age_ms = age(stats.oldest_arrived_ms);
-        statistics.oldest_unacknowledged_ms = age(queue.oldest_acquired_ms());
-        statistics.matching = queue.matching_stats();
-        statistics.full = queue.full().is_some();
+        statistics.oldest_unacknowledged_ms = age(queue.indexed().oldest_acquired_ms());
+        statistics.matching = queue.indexed().matching_stats();
+        statistics.full = queue.capacity().full().is_some();
         statistics.paused = queue.is_paused();
         statistics.transferred_total = stats.transferred_out_total;
 
         let rates = self.queues.rates(queue, self.cx.now.mono_us);
         statistics.keeps_up = rates.is_some_and(|rates| !rates.is_falling_behind());
         // What consumers steadily take from behind a dead-letter exchange is delayed work.
-        statistics.dead_letters = queue.dead_letters()
+        statistics.dead_letters = queue.entries().dead_letters()
             || (rates.is_none() && letter_queues.contains(queue.name().as_str()));
         statistics
     }

@@ -230,7 +230,7 @@ pub(super) fn answer(
 /// Counts a queue's messages, including the uncommitted ones.
 pub(super) fn count_messages(queue: &Queue) -> u64 {
     let stats = queue.stats();
-    stats.depth + stats.staged - queue.rolling_back()
+    stats.depth + stats.staged - queue.transactions().rolling_back()
 }
 
 fn measure(
@@ -266,8 +266,11 @@ fn measure(
             is_used = counts.consumers > 0;
             // A message whose confirm or commit waits for a flush must not be deleted.
             is_empty = counts.depth == counts.unacknowledged
-                && queue.count_unflushed() == 0
-                && queue.transactions().all(|txn| queue.is_open(txn));
+                && queue.entries().count_unflushed() == 0
+                && queue
+                    .transactions()
+                    .undecided()
+                    .all(|txn| queue.transactions().is_open(txn));
         }
         UsageRules::Client => is_used |= queue.has_work_in_progress(),
         UsageRules::AutoDelete => is_used = !queues.is_idle(id),

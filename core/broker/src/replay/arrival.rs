@@ -35,7 +35,7 @@ impl Arrival {
         if record.kind == JobKind::Restore
             && let Some(mut head) = former_head(cx, message)
         {
-            queue.apply_default_times(&mut head);
+            queue.entries().apply_default_times(&mut head);
             if head
                 .expires_ms()
                 .is_some_and(|at_ms| at_ms <= cx.broker_ms())
@@ -50,7 +50,7 @@ impl Arrival {
         }
 
         let mut head = fresh_head(cx, record, message.head);
-        queue.apply_default_times(&mut head);
+        queue.entries().apply_default_times(&mut head);
         if head.flags.has(HeadFlags::ABSOLUTE_EXPIRY) {
             // With any time to live, consumers would see the old expiry time and drop the message.
             head.ttl_ms = 0;

@@ -41,7 +41,7 @@ pub(crate) fn keep_waiting(cx: &Context, queues: &QueueSet, copies: &mut Vec<Rep
             return true;
         };
         let queue = queues.get(copies.target);
-        queue.is_some_and(|queue| queue.has_any_between(range.first, range.last))
+        queue.is_some_and(|queue| queue.indexed().has_any_between(range.first, range.last))
     });
 }
 

@@ -109,8 +109,8 @@ fn track_target(cx: &mut Context, record: &JobRecord, target: QueueId) {
 }
 
 pub(super) fn free_capacity(queue: &Queue) -> FreeCapacity {
-    let (messages, bytes) = queue.free_capacity();
-    let (held, _) = queue.occupancy();
+    let (messages, bytes) = queue.capacity().free_capacity();
+    let (held, _) = queue.capacity().occupancy();
     FreeCapacity {
         messages: messages.unwrap_or(u64::MAX),
         bytes: bytes.unwrap_or(u64::MAX),
@@ -119,8 +119,8 @@ pub(super) fn free_capacity(queue: &Queue) -> FreeCapacity {
 }
 
 fn backlog(queue: &Queue) -> Option<LocalBacklog> {
-    let (messages, bytes) = queue.occupancy();
-    let is_selective = queue.limited() || queue.policy().last_value_key.is_some();
+    let (messages, bytes) = queue.capacity().occupancy();
+    let is_selective = queue.capacity().limited() || queue.policy().last_value_key.is_some();
     is_selective.then_some(LocalBacklog { messages, bytes })
 }
 
@@ -273,10 +273,10 @@ impl Target<'_> {
         }
 
         let fits_in = |free: FreeCapacity| free.messages > 0 && free.bytes >= length;
-        let fits_here = if queue.on_full() == OnFull::DropOldest {
+        let fits_here = if queue.capacity().on_full() == OnFull::DropOldest {
             fits_in(free)
         } else {
-            queue.takes(length)
+            queue.capacity().takes(length)
         };
         if fits_here && self.home.is_none_or(fits_in) {
             Ok(())

@@ -106,12 +106,16 @@ impl Context {
     /// only non-persistent messages are reported.
     #[cold]
     pub(crate) fn advise_no_consumer(&mut self, queue: &Queue, head: Head, content: Option<&[u8]>) {
-        let (consumers, _) = queue.consumer_demand();
+        let (consumers, _) = queue.indexed().consumer_demand();
         if !head.persistent() && consumers == 0 {
             let message = content.map(|content| (head, Bytes::copy_from_slice(content)));
             self.advise(Advisory {
                 message,
-                ..about(AdvisoryKind::NoConsumer, queue, queue.next_sequence())
+                ..about(
+                    AdvisoryKind::NoConsumer,
+                    queue,
+                    queue.entries().next_sequence(),
+                )
             });
         }
     }

@@ -198,7 +198,7 @@ impl Context {
     /// Reports what a queue has discarded since its last dispatch.
     #[cold]
     pub(crate) fn report_discards(&mut self, queue: &mut Queue) {
-        for (reason, count) in queue.take_discards().iter() {
+        for (reason, count) in queue.entries_mut().take_discards().iter() {
             self.record_discards(queue, reason, count, reason.description());
         }
     }
@@ -208,7 +208,7 @@ impl Context {
         self.report_discards(queue);
 
         let stats = queue.stats();
-        let count = stats.depth + stats.staged - queue.rolling_back();
+        let count = stats.depth + stats.staged - queue.transactions().rolling_back();
         if queue.id().is_transient() {
             self.record_discards(queue, reason, count, why);
         } else if count > 0 {

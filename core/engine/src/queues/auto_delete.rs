@@ -72,5 +72,5 @@ impl AutoDelete {
 
 #[inline]
 fn is_deletable(queue: &Queue) -> bool {
-    queue.policy().auto_delete && !queue.dead_letters() && queue.is_unused()
+    queue.policy().auto_delete && !queue.entries().dead_letters() && queue.activity().is_unused()
 }

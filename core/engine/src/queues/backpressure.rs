@@ -40,7 +40,7 @@ impl Backpressure {
         let queue = &slots[slot];
         let waiting = self.waiting.of(slot);
         let is_granted = self.capacity.request(cx, slot, queue, waiting, claim);
-        if !is_granted && let Some(limit) = queue.full() {
+        if !is_granted && let Some(limit) = queue.capacity().full() {
             cx.record_notice(Some(queue.name()), Notice::Blocked, || {
                 describe_full(queue, limit)
             });

@@ -100,7 +100,7 @@ impl Producers {
 
         // Messages that already wait come first, so nothing is free while there are any.
         let (messages, bytes) = if waiting.is_empty() {
-            queue.free_below_hard_limit()
+            queue.capacity().free_below_hard_limit()
         } else {
             (Some(0), None)
         };
@@ -221,7 +221,7 @@ impl Capacity {
         }
 
         let may_stall = !waiting.is_idle()
-            || (!producers.blocked.is_empty() && queue.transactions().next().is_some());
+            || (!producers.blocked.is_empty() && queue.transactions().undecided().next().is_some());
         if may_stall {
             producers.check_at_us.get_or_insert(now_us + STALL_CHECK_US);
         } else {

@@ -96,7 +96,9 @@ impl Copier<'_> {
 
             if target.verdict.is_dead_lettered() {
                 let mut copy = copy_for(target.queue);
-                publisher.driver.slots[slot].apply_durability(&mut copy.head);
+                publisher.driver.slots[slot]
+                    .entries()
+                    .apply_durability(&mut copy.head);
                 publisher.prepare(cx, slot, &mut copy);
                 publisher.store_rejected(cx, slot, &copy, &mut body);
                 awaits_store |= target.verdict.is_accepted();
@@ -141,7 +143,9 @@ fn check_copy(
     let Some(slot) = slot else {
         return CopyVerdict::Deleted;
     };
-    publisher.driver.slots[slot].apply_durability(&mut copy.head);
+    publisher.driver.slots[slot]
+        .entries()
+        .apply_durability(&mut copy.head);
 
     match publisher.check_routed(cx, slot, send, copy) {
         Ok(verdict) => verdict,
@@ -168,7 +172,9 @@ fn store_copy(
     copy: &mut Message<'_>,
     body: &mut SharedBody,
 ) {
-    publisher.driver.slots[slot].apply_durability(&mut copy.head);
+    publisher.driver.slots[slot]
+        .entries()
+        .apply_durability(&mut copy.head);
     publisher.prepare(cx, slot, copy);
 
     if publisher.driver.slots[slot].id().kind() == QueueKind::Topic {

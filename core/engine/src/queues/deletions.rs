@@ -54,7 +54,7 @@ impl PostponedDeletions {
         };
 
         self.waits.entry(id).or_insert(WaitStart {
-            next_sequence: queue.next_sequence(),
+            next_sequence: queue.entries().next_sequence(),
             broker_ms,
         });
 

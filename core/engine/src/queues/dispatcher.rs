@@ -34,7 +34,7 @@ impl Dispatcher<'_> {
                 .await_home(cx, &mut self.publisher.driver.slots[slot], self.exclusive);
         }
         let queue = &self.publisher.driver.slots[slot];
-        if queue.on_full() == OnFull::DropOldest {
+        if queue.capacity().on_full() == OnFull::DropOldest {
             self.publisher
                 .backpressure
                 .waiting
@@ -82,7 +82,7 @@ impl Dispatcher<'_> {
             has_more |= paging.page(cx, slot, queue, self.memory.is_crowded(cx));
         }
 
-        if queue.has_discards() {
+        if queue.capacity().has_discards() {
             cx.report_discards(queue);
         }
         if queue.retention().has_changes() {

@@ -150,7 +150,7 @@ impl Driver {
         let (mut turn, mut contents) = ShardContents::new(cx, &mut self.prefixes, queue);
         let result = act(queue, &mut contents, &mut turn, &mut self.effects);
 
-        if queue.take_dispatch_request() {
+        if queue.indexed_mut().take_dispatch_request() {
             self.slots.wake(slot);
         }
         self.slots.await_durable(slot);

@@ -83,7 +83,7 @@ pub(super) fn read_id(
 fn is_with_consumer(slots: &Slots, key: EntryKey) -> bool {
     let entry = slots
         .get(key.queue)
-        .and_then(|queue| queue.entry(key.sequence));
+        .and_then(|queue| queue.indexed().entry(key.sequence));
     entry.is_some_and(|entry| matches!(entry.state, State::Acquired | State::Removing))
 }
 
@@ -131,7 +131,7 @@ impl IdHolders {
     ) {
         let Some(entry) = slots
             .get(key.queue)
-            .and_then(|queue| queue.entry(key.sequence))
+            .and_then(|queue| queue.indexed().entry(key.sequence))
         else {
             return;
         };

@@ -55,7 +55,7 @@ impl InTransit {
     /// Remembers the moving messages of a queue whose deletion follows in this batch. Those from
     /// `first_letter` on become dead letters instead.
     pub(crate) fn record(&mut self, storage: &mut Storage, queue: &Queue, first_letter: Sequence) {
-        for (lane, epoch, run) in queue.moving_runs() {
+        for (lane, epoch, run) in queue.lanes().moving_runs() {
             let count = run.count.min(first_letter.saturating_sub(run.value));
             if count > 0 && !lane.queue.is_transient() {
                 let record = &mut self.0.entry(lane).or_default().record;

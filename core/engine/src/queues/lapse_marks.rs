@@ -28,7 +28,7 @@ fn knows_deletions(cx: &Context) -> bool {
 /// Returns the first sequence number that a deletion which arrives now does not cover.
 pub(super) fn first_uncovered(cx: &Context, slots: &Slots, slot: usize) -> Sequence {
     if knows_deletions(cx) {
-        slots[slot].next_sequence()
+        slots[slot].entries().next_sequence()
     } else {
         slots.lapse_mark(slot)
     }
@@ -38,7 +38,7 @@ impl LapseMarks {
     /// Advances or stores the mark of a queue that may have new messages.
     #[inline]
     pub(super) fn update(&mut self, cx: &mut Context, slots: &mut Slots, slot: usize) {
-        let next = slots[slot].next_sequence();
+        let next = slots[slot].entries().next_sequence();
         if knows_deletions(cx) {
             slots.set_lapse_mark(slot, next);
         } else if next > slots.lapse_mark(slot) {

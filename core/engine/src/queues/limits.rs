@@ -78,14 +78,14 @@ impl Rejection {
     #[cold]
     pub(super) fn at_hard_limit(queue: &Queue, length: u64) -> Rejection {
         let text = match queue.settings().limits.max_bytes {
-            Some(max) if queue.never_fits(length) => format!(
+            Some(max) if queue.capacity().never_fits(length) => format!(
                 "a message of {length} bytes is too large for queue \"{}\", which takes at most {max} bytes",
                 queue.name()
             ),
-            Some(_) => describe_full(queue, queue.full().unwrap_or(Limit::Bytes)),
+            Some(_) => describe_full(queue, queue.capacity().full().unwrap_or(Limit::Bytes)),
             None => describe_full(queue, Limit::Messages),
         };
-        let cause = if queue.never_fits(length) {
+        let cause = if queue.capacity().never_fits(length) {
             Cause::TooLarge
         } else {
             Cause::Full
@@ -171,7 +171,7 @@ impl Rejection {
 #[cold]
 fn cause_of_refusal(queue: &Queue, message: &Message<'_>) -> Cause {
     let mut length = message.payload.length();
-    if queue.limits_bodies() {
+    if queue.capacity().limits_bodies() {
         length -= header_bytes(&message.head, &message.payload);
     }
 
@@ -200,7 +200,7 @@ pub(super) fn check_limits(
         return Err(Rejection::provisional_ttl(queue));
     }
 
-    if queue.limited()
+    if queue.capacity().limited()
         && let Some(limit) = refusing_limit(queue, message)
     {
         let cause = cause_of_refusal(queue, message);
@@ -235,7 +235,7 @@ pub(super) fn check_limits(
 fn refusing_limit(queue: &Queue, message: &Message<'_>) -> Option<Limit> {
     let length = message.payload.length();
     let body_length = || length - header_bytes(&message.head, &message.payload);
-    queue.refuses_publish(
+    queue.backlog_view().refuses_publish(
         &message.head,
         length,
         body_length,

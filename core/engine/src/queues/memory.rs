@@ -42,10 +42,10 @@ impl Memory {
     pub(super) fn update(&mut self, cx: &mut Context, slot: usize, queue: &Queue) {
         let footprint = self.footprints.get_or_default(slot);
         cx.storage
-            .update_estimate(&mut footprint.claim, queue.unpaged());
+            .update_estimate(&mut footprint.claim, queue.indexed().unpaged());
 
         self.index_bytes -= footprint.index_bytes;
-        footprint.index_bytes = match queue.index_bytes() {
+        footprint.index_bytes = match queue.indexed().index_bytes() {
             0 => 0,
             entry_bytes => entry_bytes + BACKLOG_BYTES,
         };

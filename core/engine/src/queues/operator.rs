@@ -90,8 +90,12 @@ impl Operator<'_> {
         }
 
         let mut head = head.for_queue(id);
-        self.driver.slots[slot].apply_durability(&mut head);
-        self.driver.slots[slot].apply_default_times(&mut head);
+        self.driver.slots[slot]
+            .entries()
+            .apply_durability(&mut head);
+        self.driver.slots[slot]
+            .entries()
+            .apply_default_times(&mut head);
 
         let mut overlay = Overlay {
             dead_letter: message.dead_letter,
@@ -190,8 +194,10 @@ impl Operator<'_> {
         overlay: &mut Overlay,
     ) -> usize {
         let slot = self.driver.slots.find(id).expect("the queue has capacity");
-        if self.driver.slots[slot].limits_bodies() {
-            self.driver.slots[slot].measure_header(header_bytes(head, payload));
+        if self.driver.slots[slot].capacity().limits_bodies() {
+            self.driver.slots[slot]
+                .capacity_mut()
+                .measure_header(header_bytes(head, payload));
         }
 
         exempt_from_duplicate_check(self.cx, overlay);
@@ -237,7 +243,9 @@ impl Operator<'_> {
         let overlay = (overlay != Overlay::default()).then(|| Box::new(overlay));
         if overlay.is_some() || deliveries > 0 {
             driver.lend(cx, slot, |queue, turn, _| {
-                queue.restore_history(sequence, deliveries, overlay, turn)
+                queue
+                    .entries_mut()
+                    .restore_history(sequence, deliveries, overlay, turn)
             });
         }
         sequence
@@ -251,9 +259,9 @@ impl Operator<'_> {
             return Err(super::seals::being_deleted(queue).error);
         }
         let is_taken = if must_fit {
-            queue.fits(length)
+            queue.capacity().fits(length)
         } else {
-            queue.takes(length)
+            queue.capacity().takes(length)
         };
         if is_taken && queue.share(1, length).is_some() {
             return Ok(slot);
@@ -261,7 +269,7 @@ impl Operator<'_> {
 
         Err(Error::new(
             ErrorKind::Full,
-            describe_full(queue, queue.full().unwrap_or(Limit::Bytes)),
+            describe_full(queue, queue.capacity().full().unwrap_or(Limit::Bytes)),
         ))
     }
 }

@@ -68,8 +68,8 @@ impl Overflow {
     /// Returns how much of the allowance is in use. It follows from the queue's depth, so a restart
     /// does not reset it.
     fn used_bytes(&self, queue: &Queue) -> u64 {
-        let (messages, bytes) = queue.occupancy();
-        let (excess_messages, excess_bytes) = queue.excess();
+        let (messages, bytes) = queue.capacity().occupancy();
+        let (excess_messages, excess_bytes) = queue.capacity().excess();
         let mean_bytes = (bytes / messages.max(1)).max(MIN_BYTES);
 
         // The allowance is in bytes, so convert the two counts. The largest measure applies.
@@ -94,7 +94,10 @@ impl Overflow {
             let slack = u64::from(matches!(answer, Withheld::Commit(_)));
             let later_messages = self.total.messages - before.messages;
             let later_bytes = self.total.bytes - before.bytes;
-            may_deadlock || !queue.is_full_without(later_messages + slack, later_bytes + slack)
+            may_deadlock
+                || !queue
+                    .capacity()
+                    .is_full_without(later_messages + slack, later_bytes + slack)
         };
 
         while let Some((_, answer)) = self.withheld.pop_front_if(is_due) {
@@ -115,20 +118,20 @@ impl Overflow {
 
 /// Returns whether open transactions fill the queue, and it has no other messages.
 fn is_full_of_uncommitted(queue: &Queue) -> bool {
-    if queue.has_unflushed() || !queue.open_work(0).fills {
+    if queue.entries().has_unflushed() || !queue.open_work(0).fills {
         return false;
     }
-    let (messages, _) = queue.occupancy();
+    let (messages, _) = queue.capacity().occupancy();
     messages <= queue.stats().staged
 }
 
 /// Returns whether the queue is so full that it grants producers no more credit.
 pub(super) fn blocks(queue: &Queue) -> bool {
-    queue.limited() && queue.share(1, 1).is_none()
+    queue.capacity().limited() && queue.share(1, 1).is_none()
 }
 
 fn describe(queue: &Queue) -> String {
-    describe_full(queue, queue.full().unwrap_or(Limit::Messages))
+    describe_full(queue, queue.capacity().full().unwrap_or(Limit::Messages))
 }
 
 fn describe_exhausted(queue: &Queue, allowance: u64) -> String {

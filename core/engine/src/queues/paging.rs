@@ -99,12 +99,12 @@ impl Paging {
         let has_more = queue.page_out(window, &mut cx.storage.turn(cx.now));
         // Free the memory of a fully paged-out queue now instead of when it becomes idle. After the
         // window shrinks, all queues may page out in the same turn.
-        if has_more && queue.resident() == 0 && !has_consumers(queue) {
+        if has_more && queue.indexed().resident() == 0 && !has_consumers(queue) {
             queue.page_out(window, &mut cx.storage.turn(cx.now));
             queue.shrink_to_fit();
         }
 
-        self.count(slot, queue.resident());
+        self.count(slot, queue.indexed().resident());
         self.request_page(cx, queue);
         has_more
     }
@@ -127,7 +127,7 @@ impl Paging {
         if let Some((load, after)) = queue.take_page_load(self.window) {
             cx.storage.load_entries(load, after);
         }
-        if !self.pins.is_empty() && !queue.is_loading_pins() {
+        if !self.pins.is_empty() && !queue.indexed().is_loading_pins() {
             self.resume_commands(cx, queue.id());
         }
     }
@@ -155,8 +155,8 @@ impl Paging {
         }
 
         for slot in slots.occupied() {
-            self.count(slot, slots[slot].resident());
-            if slots[slot].resident() > self.window.entries {
+            self.count(slot, slots[slot].indexed().resident());
+            if slots[slot].indexed().resident() > self.window.entries {
                 slots.wake(slot);
             }
         }
@@ -175,8 +175,8 @@ impl Paging {
             return true;
         }
 
-        queue.pin(command, sequences);
-        let must_wait = queue.is_loading_pins();
+        queue.indexed_mut().pin(command, sequences);
+        let must_wait = queue.indexed().is_loading_pins();
         let pin = Pin {
             queue: queue.id(),
             retry: must_wait.then(retry),
@@ -212,6 +212,6 @@ impl Paging {
 
 #[inline]
 fn has_consumers(queue: &Queue) -> bool {
-    let (consumers, _) = queue.consumer_demand();
+    let (consumers, _) = queue.indexed().consumer_demand();
     consumers > 0
 }

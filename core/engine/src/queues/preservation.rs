@@ -59,7 +59,7 @@ struct Remaining {
 impl Remaining {
     fn new(queue: &Queue, range: Range<Sequence>) -> Remaining {
         let mut survey = None;
-        if queue.on_full() == OnFull::DropOldest && queue.settings().limits.any() {
+        if queue.capacity().on_full() == OnFull::DropOldest && queue.settings().limits.any() {
             survey = Some(Survey {
                 start: range.start,
                 ..Survey::default()
@@ -103,8 +103,11 @@ impl Remaining {
         }
 
         // The head of a paged entry is not at hand, so it counts as persistent.
-        queue.first_paged(self.end).is_some()
-            || queue.entries(self.end).any(|entry| entry.head.persistent())
+        queue.indexed().first_paged(self.end).is_some()
+            || queue
+                .indexed()
+                .entries(self.end)
+                .any(|entry| entry.head.persistent())
     }
 
     /// Returns how many messages were not stored, because they could displace others.
@@ -158,15 +161,16 @@ impl Covered {
     fn take_arrivals(&mut self, queue: &Queue) -> Vec<Range<Sequence>> {
         let is_staged = |sequence| {
             queue
+                .indexed()
                 .entry(sequence)
                 .is_some_and(|entry| entry.state == State::Staged)
         };
         let decided = self.staged.extract_if(.., |sequence| !is_staged(*sequence));
         let mut ranges = Vec::from_iter(decided.map(|sequence| sequence..sequence + 1));
 
-        if queue.has_any_between(self.end, Sequence::MAX) {
-            ranges.push(self.end..queue.next_sequence());
-            self.end = queue.next_sequence();
+        if queue.indexed().has_any_between(self.end, Sequence::MAX) {
+            ranges.push(self.end..queue.entries().next_sequence());
+            self.end = queue.entries().next_sequence();
         }
         ranges
     }
@@ -211,7 +215,7 @@ impl PersistentCopy {
         };
 
         let mut head = persistent(entry.head);
-        if let Some(due_ms) = queue.due_ms(head.level(), entry.sequence) {
+        if let Some(due_ms) = queue.indexed().due_ms(head.level(), entry.sequence) {
             // A delayed head is due one millisecond after its time of arrival.
             head.delay_by(due_ms.saturating_sub(head.arrived_ms + 1));
             head.flags = head.flags.with(HeadFlags::DELAYED);
@@ -266,7 +270,7 @@ impl Preservation {
         }
 
         for id in Vec::from_iter(queues.iter().map(Queue::id)) {
-            queues.lend(cx, id, |queue, _, _| queue.stop_timers());
+            queues.lend(cx, id, |queue, _, _| queue.indexed_mut().stop_timers());
         }
     }
 
@@ -290,7 +294,8 @@ impl Preservation {
         }
 
         for queue in queues.iter() {
-            let has_some = queue.may_have_non_persistent() || queue.has_delayed_non_persistent();
+            let has_some = queue.entries().may_have_non_persistent()
+                || queue.indexed().has_delayed_non_persistent();
             if !has_some || !queues.outlives_node(cx, topology, queue.id()) {
                 continue;
             }
@@ -357,7 +362,9 @@ impl Preservation {
         }
 
         self.loaded.clear();
-        queues.lend(cx, remaining.id, |queue, _, _| queue.unpin(PIN));
+        queues.lend(cx, remaining.id, |queue, _, _| {
+            queue.indexed_mut().unpin(PIN)
+        });
         if let Some(queue) = queues.get(remaining.id) {
             report(cx, queue, &remaining);
         }
@@ -373,18 +380,18 @@ impl Preservation {
         let Some(queue) = queues.get(remaining.id) else {
             return PreservationStep::Done;
         };
-        if self.is_loading || queue.is_loading_pins() {
+        if self.is_loading || queue.indexed().is_loading_pins() {
             return PreservationStep::Wait;
         }
         if remaining.would_displace_newcomer(queue) {
             return PreservationStep::Done;
         }
 
-        let paged = queue.first_paged(remaining.next);
+        let paged = queue.indexed().first_paged(remaining.next);
         let paged = paged.filter(|first| *first < remaining.end);
         let resident_end = paged.unwrap_or(remaining.end);
 
-        let entries = queue.entries(remaining.next);
+        let entries = queue.indexed().entries(remaining.next);
         let entries = entries.take_while(|entry| entry.sequence < resident_end);
         let mut copies = Vec::new();
         let mut slice_end = None;
@@ -425,8 +432,10 @@ impl Preservation {
             return remaining.end_pass(queue);
         };
         queues.change(cx, remaining.id, |queue, _, _| {
-            queue.unpin(PIN);
-            queue.pin(PIN, (first..remaining.end).take(SLICE_ENTRIES));
+            queue.indexed_mut().unpin(PIN);
+            queue
+                .indexed_mut()
+                .pin(PIN, (first..remaining.end).take(SLICE_ENTRIES));
         });
         PreservationStep::Continue
     }

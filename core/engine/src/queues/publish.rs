@@ -72,7 +72,9 @@ impl Publisher<'_> {
             }
         }
 
-        self.driver.slots[slot].apply_durability(&mut message.head);
+        self.driver.slots[slot]
+            .entries()
+            .apply_durability(&mut message.head);
         if !self.is_new(cx, slot, message) {
             return;
         }
@@ -141,9 +143,9 @@ impl Publisher<'_> {
     #[inline(always)]
     fn admit(&mut self, cx: &mut Context, slot: usize, message: &mut Message<'_>) {
         let queue = &self.driver.slots[slot];
-        if queue.limited()
-            && queue.on_full() == OnFull::Block
-            && queue.never_fits(message.payload.length())
+        if queue.capacity().limited()
+            && queue.capacity().on_full() == OnFull::Block
+            && queue.capacity().never_fits(message.payload.length())
         {
             return self
                 .backpressure
@@ -198,7 +200,7 @@ impl Publisher<'_> {
         body: &mut SharedBody,
     ) {
         let head = message.head;
-        let sequence = self.driver.slots[slot].next_sequence();
+        let sequence = self.driver.slots[slot].entries().next_sequence();
         enqueue_copy(cx, self.driver, slot, head, &message.payload, body, None);
         if message.pacing == Pacing::Rerouted {
             remember_identity(cx, self.driver, slot, message);
@@ -325,17 +327,19 @@ impl Publisher<'_> {
     /// the observers.
     #[inline(always)]
     pub(super) fn prepare(&mut self, cx: &mut Context, slot: usize, message: &mut Message<'_>) {
-        if self.driver.slots[slot].limits_bodies() {
+        if self.driver.slots[slot].capacity().limits_bodies() {
             let headers = header_bytes(&message.head, &message.payload);
-            self.driver.slots[slot].measure_header(headers);
+            self.driver.slots[slot]
+                .capacity_mut()
+                .measure_header(headers);
         }
 
         let queue = &self.driver.slots[slot];
-        queue.apply_default_times(&mut message.head);
+        queue.entries().apply_default_times(&mut message.head);
 
         // Such a queue has refused all sends that get a confirm, except those of another broker.
         if queue.policy().has_provisional_ttl && message.pacing != Pacing::Bridged {
-            queue.apply_provisional_ttl(&mut message.head);
+            queue.entries().apply_provisional_ttl(&mut message.head);
         }
 
         super::spans::on_enqueue(
@@ -417,8 +421,8 @@ impl Publisher<'_> {
 #[inline]
 fn is_oversized(queue: &Queue, message: &Message<'_>) -> bool {
     !message.pacing.is_unrefusable()
-        && queue.on_full() == OnFull::Block
-        && queue.never_fits(message.payload.length())
+        && queue.capacity().on_full() == OnFull::Block
+        && queue.capacity().never_fits(message.payload.length())
 }
 
 /// Keeps the body and adds the entry. Returns whether the confirm must wait for durability.
@@ -438,7 +442,7 @@ fn enqueue(cx: &mut Context, driver: &mut Driver, mut slot: usize, message: &Mes
         let other = driver
             .slots
             .iter()
-            .find(|(index, other)| *index != slot && !other.dead_letters());
+            .find(|(index, other)| *index != slot && !other.entries().dead_letters());
         slot = other.map_or(slot, |(index, _)| index);
     }
 

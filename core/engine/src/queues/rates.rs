@@ -92,7 +92,7 @@ impl Meters {
     /// Samples the totals of a queue after its dispatch.
     #[inline]
     pub(super) fn update(&mut self, slot: usize, queue: &Queue, now_us: u64) {
-        let Some(totals) = queue.totals_during_backlog() else {
+        let Some(totals) = queue.capacity().totals_during_backlog() else {
             if let Some(meter) = self.0.get_mut(slot) {
                 meter.latest = None;
             }
@@ -103,7 +103,7 @@ impl Meters {
         }
 
         // A queue needs a meter only once it has a consumer, here or on another node.
-        let (consumers, _) = queue.consumer_demand();
+        let (consumers, _) = queue.indexed().consumer_demand();
         let (_, taken) = totals;
         if consumers > 0 || taken > 0 {
             self.0.get_or_default(slot).record(totals, now_us);
@@ -112,7 +112,7 @@ impl Meters {
 
     pub(super) fn rates(&self, slot: usize, queue: &Queue, now_us: u64) -> Option<Rates> {
         let meter = self.0.get(slot)?;
-        let (enqueued, _) = queue.totals_during_backlog()?;
+        let (enqueued, _) = queue.capacity().totals_during_backlog()?;
         meter.rates(enqueued, now_us)
     }
 

@@ -52,7 +52,9 @@ impl QueueRestorer<'_> {
                     .as_ref()
                     .map_or(0, Paging::short_page_entries);
                 self.driver.change(cx, page.queue, |queue, turn, _| {
-                    queue.recover_joined_page(*page, max_joined, turn)
+                    queue
+                        .indexed_mut()
+                        .recover_joined_page(*page, max_joined, turn)
                 });
             }
 
@@ -73,8 +75,9 @@ impl QueueRestorer<'_> {
             Recovered::BranchOp(op) => self.driver.recover_branch_op(cx, op),
             Recovered::Origins { queue, run } => {
                 if let Some(slot) = self.driver.slots.find(queue) {
-                    self.driver
-                        .lend(cx, slot, |queue, _, _| queue.recover_origins(run));
+                    self.driver.lend(cx, slot, |queue, _, _| {
+                        queue.entries_mut().recover_origins(run)
+                    });
                 }
             }
             other => unreachable!("not the content of a queue: {other:?}"),
@@ -91,7 +94,7 @@ impl QueueRestorer<'_> {
         if let Some(backoff) = Backoff::decode(meta) {
             self.driver
                 .change(cx, backoff.entry.queue, |queue, turn, _| {
-                    queue.recover_backoff(backoff, turn)
+                    queue.indexed_mut().recover_backoff(backoff, turn)
                 });
         }
     }
@@ -101,7 +104,7 @@ impl QueueRestorer<'_> {
         // The key begins with the id of the queue.
         if let Some(id) = meta.key.first_chunk().copied().map(u64::from_be_bytes) {
             self.driver.change(cx, QueueId(id), |queue, turn, _| {
-                queue.recover_commit_time(meta, turn)
+                queue.indexed_mut().recover_commit_time(meta, turn)
             });
         }
     }

@@ -35,7 +35,7 @@ impl Refusals {
             from,
             confirm: None,
         } = message.completion
-            && queue.refuses(length).is_some()
+            && queue.capacity().refuses(length).is_some()
         {
             let is_oversized = queue
                 .settings()
@@ -52,8 +52,9 @@ impl Refusals {
     /// Forgets the dropped message after a dispatch, if it would fit now.
     #[inline]
     pub(super) fn on_dispatched(&mut self, slot: usize, queue: &Queue) {
-        self.latest
-            .remove_if(slot, |dropped| queue.refuses(dropped.length).is_none());
+        self.latest.remove_if(slot, |dropped| {
+            queue.capacity().refuses(dropped.length).is_none()
+        });
     }
 
     /// Fails if a connection's request for credit must be refused.
@@ -80,7 +81,7 @@ impl Refusals {
             _ => 1,
         };
 
-        let Some(limit) = queue.refuses(length) else {
+        let Some(limit) = queue.capacity().refuses(length) else {
             return Ok(());
         };
 

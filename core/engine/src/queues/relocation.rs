@@ -204,7 +204,8 @@ impl Relocations {
 
     /// Completes the settlements of waiting dead letters that were purged or found damaged.
     pub(super) fn settle_removed(&mut self, cx: &mut Context, queue: &Queue) {
-        let is_removed = |from: &EntryKey, _: &mut Receipt| !queue.is_relocating(from.sequence);
+        let is_removed =
+            |from: &EntryKey, _: &mut Receipt| !queue.relocations().is_relocating(from.sequence);
         for (_, receipt) in self.receipts.extract_if(entries_of(queue.id()), is_removed) {
             cx.when_durable(Due::Settled(receipt));
         }
@@ -443,8 +444,8 @@ impl Driver {
         let mut answer = QueuesMail::NotReserved(from);
         if let Some(slot) = self.slots.find(id)
             && self.slots.admission(slot) == Admission::Open
-            && self.slots[slot].takes(content.length())
-            && (!must_fit || self.slots[slot].fits(content.length()))
+            && self.slots[slot].capacity().takes(content.length())
+            && (!must_fit || self.slots[slot].capacity().fits(content.length()))
             && !id.is_transient()
         {
             // A body that the store lacks has come with the mail, and goes into this shard's cache.
@@ -501,7 +502,7 @@ impl Driver {
             cx.record_notice(Some(queue.name()), Notice::ExpiryBlocked, || {
                 "the expiry queue is full".into()
             });
-        } else if is_dead_letter(&relocation) && !queue.dead_letter_queue_full() {
+        } else if is_dead_letter(&relocation) && !queue.relocations().dead_letter_queue_full() {
             // Warn only of the first refusal in a row. The queue remembers it from then on.
             let text = format!(
                 "queue \"{}\": message {} stays here, because the dead-letter queue cannot take it",
@@ -556,7 +557,7 @@ impl Driver {
 
         // An edited or promoted message gets a new record, instead of moving its old one.
         let is_rewritten = replacement.is_some() || promotion.has_content();
-        let is_still_leaving = self.slots[slot].is_relocating(from.sequence);
+        let is_still_leaving = self.slots[slot].relocations().is_relocating(from.sequence);
         if is_still_leaving {
             promotion.write(cx, to, &relocation);
         }
@@ -713,7 +714,7 @@ fn mark_route(cx: &Context, topology: &Topology, source: &mut Queue, relocation:
 /// Notes when a message was first sent, because its new position in a last-value queue would make it
 /// the newest of its key.
 fn keep_age(cx: &Context, source: &mut Queue, relocation: &mut Relocation) {
-    let Some(entry) = source.entry(relocation.key.sequence) else {
+    let Some(entry) = source.indexed().entry(relocation.key.sequence) else {
         return;
     };
 
@@ -735,7 +736,9 @@ fn keep_age(cx: &Context, source: &mut Queue, relocation: &mut Relocation) {
 /// Gives a retried letter the exchange and the routing key that a dead-letter exchange has replaced.
 fn restore_envelope(source: &mut Queue, relocation: &mut Relocation) {
     // A letter that has its record in the overlay has come directly from its queue.
-    let overlay = source.overlay(relocation.key.level, relocation.key.sequence);
+    let overlay = source
+        .entries()
+        .overlay(relocation.key.level, relocation.key.sequence);
     if overlay.is_some_and(|overlay| overlay.dead_letter.is_some()) {
         return;
     }

@@ -287,7 +287,7 @@ impl Retention<'_> {
                 .record(&mut cx.storage, queue, Sequence::MAX);
 
             driver.lend(cx, slot, |queue, turn, out| {
-                queue.reclaim_all(turn, out);
+                queue.lanes_mut().reclaim_all(turn, out);
                 queue
                     .retention_mut()
                     .mark_deleted(reason, remover, turn, out)

@@ -30,6 +30,6 @@ impl Retired {
         totals.moved_total += stats.moved_total;
         totals.transferred_in_total += stats.transferred_in_total;
         totals.transferred_out_total += stats.transferred_out_total;
-        self.latency.add(&queue.latency());
+        self.latency.add(&queue.capacity().latency());
     }
 }

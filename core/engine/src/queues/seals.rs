@@ -49,7 +49,7 @@ pub(super) struct Seals(SortedMap<QueueId, Seal>);
 /// Returns a number that changes whenever a message enters the queue. Sequence numbers alone would
 /// miss a message that returns from another node to its old position.
 pub fn arrivals(queue: &Queue) -> u64 {
-    queue.next_sequence() + queue.stats().enqueued_total
+    queue.entries().next_sequence() + queue.stats().enqueued_total
 }
 
 impl Seals {
@@ -162,7 +162,7 @@ impl Publisher<'_> {
             self.driver.slots.set_admission(slot, Admission::Sealed);
 
             // AMQP 0-9-1 deletes a queue despite uncommitted messages, which must stay so.
-            for txn in self.driver.slots[slot].transactions() {
+            for txn in self.driver.slots[slot].transactions().undecided() {
                 fail_for_deletion(cx, id, txn);
             }
         }

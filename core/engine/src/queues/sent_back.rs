@@ -113,7 +113,7 @@ impl Driver {
         }
 
         let is_releasing = held.is_some_and(|held| held.is_releasing);
-        if may_be_skipped && !is_releasing && !self.slots[slot].is_rolled_back(txn) {
+        if may_be_skipped && !is_releasing && !self.slots[slot].transactions().is_rolled_back(txn) {
             return None;
         }
         Some(known)

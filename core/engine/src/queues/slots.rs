@@ -108,11 +108,11 @@ impl Slots {
     }
 
     pub(super) fn insert(&mut self, mut queue: Queue) -> usize {
-        queue.set_seed(self.seed);
+        queue.indexed_mut().set_seed(self.seed);
         let id = queue.id();
         let slot = self.slots.insert(QueueSlot {
             admission: Admission::Open,
-            lapse_mark: queue.next_sequence(),
+            lapse_mark: queue.entries().next_sequence(),
             queue,
             is_ready: false,
             is_awaiting: false,

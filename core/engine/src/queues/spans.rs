@@ -40,9 +40,9 @@ pub(super) fn on_deliver(
 /// Records what a settlement that the queue has accepted did to its entry.
 #[cold]
 pub(super) fn on_settled(cx: &Context, tracer: &mut Tracer, queue: &Queue, sequence: Sequence) {
-    let outcome = if queue.is_relocating(sequence) {
+    let outcome = if queue.relocations().is_relocating(sequence) {
         "dead-lettered"
-    } else if queue.entry(sequence).is_some() {
+    } else if queue.indexed().entry(sequence).is_some() {
         "returned"
     } else {
         "acknowledged"
@@ -119,6 +119,8 @@ fn record_delivery(
         deliveries,
     };
     span.consumer = queue
+        .indexed()
+        .consumers()
         .actor_of(consumer)
         .map(|actor| actor.consumer().into());
 

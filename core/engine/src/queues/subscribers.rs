@@ -159,6 +159,7 @@ impl Subscribers {
         let content = entry.content();
         if overlay.is_none() && entry.has_overlay() {
             overlay = queue
+                .entries()
                 .overlay(key.level, key.sequence)
                 .cloned()
                 .map(Box::new);
@@ -172,7 +173,7 @@ impl Subscribers {
 
         let deliveries = entry.deliveries;
         let past = if deliveries > 0 {
-            queue.past(key)
+            queue.entries().past(key)
         } else {
             EarlierDeliveries::default()
         };
@@ -239,7 +240,9 @@ impl Consumers<'_> {
         };
         self.driver.apply(self.cx, slot, input);
         let consumes = !browses && !options.polls;
-        self.driver.slots[slot].set_consumer_options(consumer, options);
+        self.driver.slots[slot]
+            .subscribers_mut()
+            .set_options(consumer, options);
 
         let is_declared = self.driver.slots[slot].policy().queue_type.is_some();
         if is_declared && consumes {
@@ -327,7 +330,9 @@ impl Consumers<'_> {
             self.on_role_ended(slot, former, CloseReason::Clean);
 
             if let ConsumerRole::Passive(passive) = role {
-                self.driver.slots[slot].set_passive(consumer, passive);
+                self.driver.slots[slot]
+                    .indexed_mut()
+                    .set_passive(consumer, passive);
                 self.driver.slots.wake(slot);
             }
         }
@@ -373,8 +378,8 @@ impl Consumers<'_> {
         let stats = queue.stats();
 
         // Confirmed messages may wait behind a copy that another shard has yet to release.
-        let hidden = if queue.awaits_copy() {
-            queue.count_unflushed()
+        let hidden = if queue.entries().awaits_copy() {
+            queue.entries().count_unflushed()
         } else {
             0
         };
@@ -387,7 +392,7 @@ impl Consumers<'_> {
             is_recent: queue
                 .overdue()
                 .has_backlog_of_dead_letters(self.cx.broker_ms()),
-            next_sequence: Some(queue.next_sequence()),
+            next_sequence: Some(queue.entries().next_sequence()),
             consumers: active().count() as u64,
             has_sole_consumer: active()
                 .any(|subscriber| subscriber.role == Some(ConsumerRole::Sole)),
@@ -431,8 +436,8 @@ impl Consumers<'_> {
         self.driver
             .apply(self.cx, slot, Input::Credit { consumer, limit });
         let queue = &mut self.driver.slots[slot];
-        queue.expect_credit(consumer, further);
-        let has_credit = || consumes && queue.credit_of(consumer) > 0;
+        queue.subscribers_mut().expect_credit(consumer, further);
+        let has_credit = || consumes && queue.subscribers().credit_of(consumer) > 0;
         self.watches
             .note_credit(slot, self.cx.now.mono_ms(), drain, has_credit);
     }
@@ -483,7 +488,7 @@ impl Consumers<'_> {
         // Wait a limited time for messages that are on their way from a topic or another
         // broker.
         let expects_messages = self.watches.holds_drains(slot)
-            || queue.awaits_copy()
+            || queue.entries().awaits_copy()
             || self.topics().awaits_fan_out(slot);
         let is_held = expects_messages
             && !subscription.browses
@@ -491,10 +496,11 @@ impl Consumers<'_> {
 
         // Wait for a scheduled dispatch, unless consumers search for their messages, as with
         // selectors. Such a queue may stay busy with the messages of other consumers.
-        let is_busy =
-            self.driver.slots.is_ready(slot) && (subscription.browses || !queue.is_matching());
+        let is_busy = self.driver.slots.is_ready(slot)
+            && (subscription.browses || !queue.indexed().is_matching());
 
-        queue.credit_of(consumer) > 0 && (is_busy || is_held || !queue.quiet_for(consumer))
+        queue.subscribers().credit_of(consumer) > 0
+            && (is_busy || is_held || !queue.activity().is_drained_for(consumer))
     }
 
     #[inline]
@@ -534,7 +540,7 @@ impl Consumers<'_> {
 pub(super) fn merge_earlier_annotations(queue: &Queue, key: DeliveryKey, outcome: &mut Outcome) {
     if let Outcome::Return { annotations, .. } = outcome
         && !annotations.is_empty()
-        && let Some(overlay) = queue.overlay(key.level, key.sequence)
+        && let Some(overlay) = queue.entries().overlay(key.level, key.sequence)
         && !overlay.annotations.is_empty()
     {
         *annotations = content::merge_annotations(&overlay.annotations, annotations);

@@ -55,7 +55,7 @@ pub(super) struct EvictionsMut<'a> {
 
 fn count_messages(queue: &Queue) -> u64 {
     let stats = queue.stats();
-    (stats.depth + stats.staged).saturating_sub(queue.rolling_back())
+    (stats.depth + stats.staged).saturating_sub(queue.transactions().rolling_back())
 }
 
 fn has_messages(queue: &Queue) -> bool {
@@ -88,7 +88,7 @@ impl Evictor<'_> {
         let slots = &self.queues.driver().slots;
         let queue = &slots[slot];
         let first_letter = match self.disposal_of(queue, eviction.disposal) {
-            Disposal::Keep if !queue.is_unused() || self.queues.is_referenced(queue) => {
+            Disposal::Keep if !queue.activity().is_unused() || self.queues.is_referenced(queue) => {
                 self.queues.lifecycle().withdraw_deletion(self.cx, id);
                 self.queues.publisher().remove_seal(self.cx, id);
                 return self
@@ -97,11 +97,11 @@ impl Evictor<'_> {
                     .send(REGISTRY, DefinitionsMail::Kept(id).into());
             }
             Disposal::Keep | Disposal::DeadLetter => 0,
-            Disposal::Discard if eviction.is_own => queue.next_sequence(),
+            Disposal::Discard if eviction.is_own => queue.entries().next_sequence(),
             Disposal::Discard => lapse_marks::first_uncovered(self.cx, slots, slot),
         };
 
-        let has_letters = first_letter < queue.next_sequence() && has_messages(queue);
+        let has_letters = first_letter < queue.entries().next_sequence() && has_messages(queue);
         // JMS lets a transaction commit although it has consumed from an ended subscription.
         let has_work = queue.in_doubt()
             || self.queues.has_record_in_flight(id)
@@ -184,7 +184,11 @@ impl Evictor<'_> {
         let queue = &queues.driver().slots[slot];
 
         if id.kind() != QueueKind::Subscription {
-            for txn in queue.transactions().filter(|txn| queue.is_open(*txn)) {
+            for txn in queue
+                .transactions()
+                .undecided()
+                .filter(|txn| queue.transactions().is_open(*txn))
+            {
                 fail_for_deletion(cx, id, txn);
             }
         }
@@ -193,7 +197,9 @@ impl Evictor<'_> {
         queues
             .evictions_mut()
             .driver
-            .change(cx, id, |queue, turn, out| queue.reclaim_all(turn, out));
+            .change(cx, id, |queue, turn, out| {
+                queue.lanes_mut().reclaim_all(turn, out)
+            });
         close(queues, cx, slot, letters);
 
         cx.storage.set_meta(
@@ -228,8 +234,9 @@ impl Evictor<'_> {
         }
 
         let EvictionsMut { evictions, driver } = queues.evictions_mut();
-        let is_empty =
-            |queue: &Queue| !has_messages(queue) && queue.transactions().next().is_none();
+        let is_empty = |queue: &Queue| {
+            !has_messages(queue) && queue.transactions().undecided().next().is_none()
+        };
         let finished = evictions.terminating.iter().copied().filter(|id| {
             topology.is_terminating(*id)
                 && driver.slots.get(*id).is_none_or(is_empty)

@@ -324,7 +324,7 @@ impl TopicsMut<'_> {
             let since = if gets_backlog || served.contains(&source) {
                 0
             } else {
-                self.driver.slots[source].next_sequence()
+                self.driver.slots[source].entries().next_sequence()
             };
             self.connect_subscription(source, id, since);
         }
@@ -376,7 +376,9 @@ impl TopicsMut<'_> {
         let is_quorum = |id| self.topics.quorum_queues.contains(id);
         let source = self.driver.sources.get(slot);
         let feeds_quorum_queue = source.is_some_and(|source| source.targets.keys().any(is_quorum));
-        self.driver.slots[slot].set_feeds_quorum_queue(feeds_quorum_queue);
+        self.driver.slots[slot]
+            .entries_mut()
+            .set_feeds_quorum_queue(feeds_quorum_queue);
     }
 
     /// Disconnects the forwarders that stand in for a subscription, and returns their sources. If
@@ -465,7 +467,9 @@ impl TopicsMut<'_> {
         self.source_mut(source).targets.insert(id, target);
         self.topics.feeds.entry(id).or_default().insert(source);
         if self.topics.quorum_queues.contains(&id) {
-            self.driver.slots[source].set_feeds_quorum_queue(true);
+            self.driver.slots[source]
+                .entries_mut()
+                .set_feeds_quorum_queue(true);
         }
     }
 
@@ -701,7 +705,7 @@ impl<'a> TopicView<'a> {
             unrouted_total: *unrouted,
             pending: stats.depth + stats.staged,
             forwarding: outgoing
-                .map(|slot| self.driver.slots[*slot].occupancy().0)
+                .map(|slot| self.driver.slots[*slot].capacity().occupancy().0)
                 .sum(),
         })
     }

@@ -147,10 +147,10 @@ impl Waiting {
             Completion::Enqueue { from, .. } => self.relays.contains(&from),
             Completion::Stage(_) => false,
         };
-        let can_wait = match queue.on_full() {
-            OnFull::Block => !queue.never_fits(length),
+        let can_wait = match queue.capacity().on_full() {
+            OnFull::Block => !queue.capacity().never_fits(length),
             // A queue within its limits drops nothing, so waiting would not free capacity.
-            OnFull::DropOldest => self.drops_may_fail && queue.is_over_limit(),
+            OnFull::DropOldest => self.drops_may_fail && queue.capacity().is_over_limit(),
             OnFull::Reject => false,
         };
         if !can_wait {
@@ -158,7 +158,8 @@ impl Waiting {
         }
 
         // A relayed message waits at the configured limits, and any other only at its hard limit.
-        (is_relayed && queue.full().is_some()) || queue.exceeds_hard_limit(length).is_some()
+        (is_relayed && queue.capacity().full().is_some())
+            || queue.capacity().exceeds_hard_limit(length).is_some()
     }
 
     fn has_failed(&self, message: &Message<'_>) -> bool {
@@ -169,7 +170,7 @@ impl Waiting {
     #[inline]
     pub(super) fn holds_back(&self, queue: &Queue, message: &Message<'_>) -> bool {
         !self.is_empty()
-            || (queue.limited()
+            || (queue.capacity().limited()
                 && (self.lacks_capacity(queue, message) || self.has_failed(message)))
     }
 
@@ -244,7 +245,9 @@ impl Waiting {
             let since_us = arrivals[0].at_us.max(self.admitted_at_us);
             let waited_us = now_us.saturating_sub(since_us);
             match sender {
-                Sender::Txn(txn) if queue.is_rolled_back(txn) || waited_us >= WAIT_TIMEOUT_US => {
+                Sender::Txn(txn)
+                    if queue.transactions().is_rolled_back(txn) || waited_us >= WAIT_TIMEOUT_US =>
+                {
                     stalled.push(sender)
                 }
                 _ if waited_us < DEADLOCK_TIMEOUT_US => {}
@@ -253,7 +256,7 @@ impl Waiting {
                 Sender::Txn(txn)
                     if filled_by_transactions
                         || self.fillers.contains(&txn)
-                        || queue.has_consumed(txn) =>
+                        || queue.transactions().has_consumed(txn) =>
                 {
                     deadlocked.push(sender)
                 }
@@ -327,7 +330,7 @@ impl WaitingMessages {
         self.queues[slot].relays.remove(&link);
         // This is also called when the queue's limits are removed. The link stays open then, and
         // its messages are about to be admitted.
-        if driver.slots[slot].limited() {
+        if driver.slots[slot].capacity().limited() {
             while self.reject_oldest(cx, driver, slot, Sender::Link(link)) {}
         }
     }
@@ -338,7 +341,9 @@ impl WaitingMessages {
     pub(super) fn remember_fillers(&mut self, slot: usize, queue: &Queue) {
         if blocks(queue) && queue.open_work(0).fills {
             self.queues[slot].fillers.clear();
-            self.queues[slot].fillers.extend(queue.transactions());
+            self.queues[slot]
+                .fillers
+                .extend(queue.transactions().undecided());
         }
     }
 
@@ -353,7 +358,7 @@ impl WaitingMessages {
     ) {
         let name = topology.dead_letter_target(cx, queue.id(), Reason::Overflow);
         let target = topology.directory().by_name(&name);
-        self.queues[slot].drops_may_fail = queue.dead_letter_queue_full()
+        self.queues[slot].drops_may_fail = queue.relocations().dead_letter_queue_full()
             || target
                 .and_then(|target| topology.route(target.id))
                 .is_some_and(|route| route.limited);
@@ -439,8 +444,12 @@ impl WaitingMessages {
     ) -> bool {
         let queue = &driver.slots[slot];
         let waiting = &mut self.queues[slot];
-        waiting.failed.retain(|txn| queue.is_open(*txn));
-        waiting.fillers.retain(|txn| queue.is_open(*txn));
+        waiting
+            .failed
+            .retain(|txn| queue.transactions().is_open(*txn));
+        waiting
+            .fillers
+            .retain(|txn| queue.transactions().is_open(*txn));
 
         let stalled = waiting.stalled(queue, cx.now.mono_us, is_attached);
         let timed_out = waiting.timed_out(cx.now.mono_us, self.relay_timeout_us);

@@ -59,14 +59,14 @@ pub struct Demand {
 /// Returns how many messages of `mean_bytes` another broker may send. A broker always waits for
 /// capacity, even if the queue rejects the messages of clients.
 pub fn capacity_for_peers(queue: &Queue, mean_bytes: u64) -> u64 {
-    if queue.on_full() == OnFull::DropOldest {
+    if queue.capacity().on_full() == OnFull::DropOldest {
         return queue.share(1, mean_bytes).unwrap_or(0);
     }
-    if let Some(free) = queue.free_for_backlog(mean_bytes) {
+    if let Some(free) = queue.backlog_view().free_for_backlog(mean_bytes) {
         return free;
     }
 
-    let (messages, bytes) = queue.free_capacity();
+    let (messages, bytes) = queue.capacity().free_capacity();
     let by_count = messages.unwrap_or(u64::MAX);
     let by_size = bytes.map_or(u64::MAX, |bytes| bytes.div_ceil(mean_bytes.max(1)));
     by_count.min(by_size)
@@ -198,8 +198,9 @@ impl Watches {
             };
         }
 
-        let (consumers, credit) = queue.consumer_demand();
-        let selects = queue.has_selector_demand() && queue.exclusive_consumer().is_none();
+        let (consumers, credit) = queue.indexed().consumer_demand();
+        let selects = queue.backlog_view().has_selector_demand()
+            && queue.indexed().exclusive_consumer().is_none();
         let demand = self
             .queues
             .get(slot)
@@ -209,7 +210,7 @@ impl Watches {
             consumers,
             selects,
             credit: credit + demand.credit,
-            unwanted: queue.unwanted(),
+            unwanted: queue.indexed().unwanted(),
             ..demand
         }
     }

@@ -76,7 +76,7 @@ impl Storage {
     /// Evicts the oldest buffers while the cache far exceeds all estimates. This writes nothing to
     /// the store: live non-persistent bodies move to a new buffer.
     ///
-    /// `vacate` is [`packhorse_queue::Queue::vacate`] for the entry's queue.
+    /// `vacate` is [`Eviction::vacate`](packhorse_queue::Eviction::vacate) for the entry's queue.
     pub(crate) fn release_unclaimed(
         &mut self,
         mut vacate: impl FnMut(u8, EntryKey, u64, &mut dyn FnMut(Resident) -> Resident) -> bool,

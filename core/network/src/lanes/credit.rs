@@ -149,6 +149,7 @@ impl QueueLanes {
         // consumers may take them. But those nodes must not drop what it has credit for.
         let awaited = if removes_backlog(queue) {
             queue
+                .backlog_view()
                 .local_demand()
                 .saturating_sub(queue.ready() + unflushed)
         } else {
@@ -266,7 +267,7 @@ impl QueueLanes {
 
         // Each node's messages are within its limits, so fetching some must not push others out.
         if let Some(queue) = env.queue()
-            && queue.on_full() == OnFull::DropOldest
+            && queue.capacity().on_full() == OnFull::DropOldest
             && pairing.is_node()
             && !is_pushed
             && !pairing.restrictions.is_homed
@@ -375,8 +376,8 @@ impl QueueLanes {
 
 /// Estimates how many more messages fit into a queue that drops its oldest.
 fn capacity_without_dropping(queue: &Queue) -> u64 {
-    let (held, held_bytes) = queue.occupancy();
-    let (free, free_bytes) = queue.free_capacity();
+    let (held, held_bytes) = queue.capacity().occupancy();
+    let (free, free_bytes) = queue.capacity().free_capacity();
     let by_count = free.unwrap_or(u64::MAX);
 
     match (held_bytes.checked_div(held), free_bytes) {

@@ -51,7 +51,10 @@ impl QueueLanes {
             && !self.is_temporary();
         // A peer reports no supply for a selector that has no credit. So with selectors, any peer
         // may have messages that starve.
-        let selects = has_backlog && env.queue().is_some_and(Queue::has_selector_demand);
+        let selects = has_backlog
+            && env
+                .queue()
+                .is_some_and(|queue| queue.backlog_view().has_selector_demand());
         let is_starving = |pairing: &Pairing| {
             pairing.lacks_consumer(NO_SELECTOR)
                 && !pairing.remote.evacuates

@@ -262,7 +262,7 @@ impl Forwarders {
         self.by_id.iter().filter_map(|(&id, forwarder)| {
             let queue = queues.get(id)?;
             let is_orphan = forwarder.role == Role::Orphan;
-            let (messages, _) = queue.occupancy();
+            let (messages, _) = queue.capacity().occupancy();
             let topic = queue.name();
 
             let is_due = if is_orphan {
@@ -467,7 +467,9 @@ fn local_subscriber_sets(
 }
 
 fn has_messages(queues: &QueueSet, id: QueueId) -> bool {
-    queues.get(id).is_some_and(|queue| queue.occupancy().0 > 0)
+    queues
+        .get(id)
+        .is_some_and(|queue| queue.capacity().occupancy().0 > 0)
 }
 
 /// Parses a subscriber set's selectors. Returns `None` if it gets every message, because one of its

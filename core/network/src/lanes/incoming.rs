@@ -72,7 +72,7 @@ struct Upload {
 /// Returns whether another node's message would push one out of a queue that drops its oldest.
 /// Both were within their node's limits, so the transfer must wait.
 fn would_displace(via: &Pairing, queue: &Queue, length: u64) -> bool {
-    if queue.on_full() != OnFull::DropOldest || !via.is_node() {
+    if queue.capacity().on_full() != OnFull::DropOldest || !via.is_node() {
         return false;
     }
 
@@ -82,11 +82,12 @@ fn would_displace(via: &Pairing, queue: &Queue, length: u64) -> bool {
         return false;
     }
 
-    let (mut messages, bytes) = queue.occupancy();
+    let (mut messages, bytes) = queue.capacity().occupancy();
     if queue.policy().limit_ready_only && !via.remote.evacuates {
         // Such a limit ignores the messages that consumers hold or have credit for.
         let stats = queue.stats();
-        messages = (stats.ready + stats.staged).saturating_sub(queue.max_demand());
+        messages =
+            (stats.ready + stats.staged).saturating_sub(queue.indexed().consumers().max_demand());
     }
 
     let limits = &queue.settings().limits;
@@ -378,7 +379,7 @@ impl Incoming {
     /// different message.
     fn occupant(&self, env: &Env<'_>, sequence: Sequence) -> Option<State> {
         if self.is_returning {
-            Some(env.queue()?.entry(sequence)?.state)
+            Some(env.queue()?.indexed().entry(sequence)?.state)
         } else {
             None
         }
@@ -411,12 +412,12 @@ impl Incoming {
         // Credit reserves nothing, because local producers and other lanes fill the same queue.
         let fits = env.queue().is_some_and(|queue| {
             let is_below_hard_limit = || {
-                queue.takes(length)
-                    || queue.exceeds_hard_limit(length).is_none()
-                    || queue.free_for_backlog(length).is_some()
+                queue.capacity().takes(length)
+                    || queue.capacity().exceeds_hard_limit(length).is_none()
+                    || queue.backlog_view().free_for_backlog(length).is_some()
             };
-            let is_unlimited =
-                !queue.limited() || via.is_some_and(|via| via.restrictions.intake.ignores_limits());
+            let is_unlimited = !queue.capacity().limited()
+                || via.is_some_and(|via| via.restrictions.intake.ignores_limits());
             is_unlimited
                 || (capacity_for_peers(queue, length) > 0
                     && is_below_hard_limit()
@@ -456,7 +457,7 @@ impl Incoming {
         } = transfer;
         let mut head = head.for_queue(env.id);
         if let Some(queue) = env.queue() {
-            queue.apply_durability(&mut head);
+            queue.entries().apply_durability(&mut head);
         }
 
         if let Some(id) = id
@@ -507,9 +508,9 @@ impl Incoming {
 
         let is_from_node = env.cx.members.others.contains_key(&self.id.peer);
         let arrived = env.queues.change(env.cx, env.id, |queue, turn, _| {
-            let arrived = queue.arrive(arrival, turn);
+            let arrived = queue.lanes_mut().arrive(arrival, turn);
             if is_from_node && arrived != Arrived::Duplicate {
-                queue.count_transfer_in();
+                queue.lanes_mut().count_transfer_in();
             }
             arrived
         });

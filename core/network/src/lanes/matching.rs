@@ -52,7 +52,9 @@ impl QueueLanes {
     /// relayed.
     pub(super) fn renew_selectors(&mut self, env: &mut Env<'_>, at: usize) {
         let upstream = &self.pairings[at];
-        let is_selective = env.queue().is_some_and(Queue::has_selector_demand)
+        let is_selective = env
+            .queue()
+            .is_some_and(|queue| queue.backlog_view().has_selector_demand())
             || self
                 .downstreams(upstream)
                 .any(|downstream| !downstream.remote.selectors.is_empty());
@@ -76,9 +78,11 @@ impl QueueLanes {
     /// Returns the selectors to advertise to `upstream`, each with its credit. They come from the
     /// local consumers and from the peers whose demand is relayed.
     fn collect_selectors(&self, env: &Env<'_>, upstream: &Pairing) -> Selectors {
-        let local = env
-            .queue()
-            .and_then(|queue| queue.selector_demand(self.prefetches_for_poll(env, upstream)));
+        let local = env.queue().and_then(|queue| {
+            queue
+                .backlog_view()
+                .selector_demand(self.prefetches_for_poll(env, upstream))
+        });
         let wants_all = local.is_none() && self.activity.demand.consumers > 0;
         let mut demand = local.unwrap_or_default();
         if wants_all {
@@ -128,8 +132,8 @@ impl QueueLanes {
             return;
         }
 
-        let has_groups = queue.has_groups();
-        let known = Vec::from_iter(queue.peers());
+        let has_groups = queue.indexed().has_groups();
+        let known = Vec::from_iter(queue.indexed().peers());
         let now_ms = env.now_ms();
 
         // The peers that remain in `former` after this loop lose their demand.
@@ -153,8 +157,10 @@ impl QueueLanes {
                     &all
                 };
                 env.update_peer(|queue| {
-                    queue.set_peer_demand(peer, demand, is_confirmed, now_ms);
-                    queue.set_peer_borrows(
+                    queue
+                        .indexed_mut()
+                        .set_peer_demand(peer, demand, is_confirmed, now_ms);
+                    queue.indexed_mut().set_peer_borrows(
                         peer,
                         pairing.restrictions.send_policy.lending != Lending::Nothing,
                     );
@@ -168,7 +174,7 @@ impl QueueLanes {
         }
         for peer in known {
             if !self.awaits_groups(env, peer) {
-                env.update_peer(|queue| queue.release_orphaned_groups(peer));
+                env.update_peer(|queue| queue.indexed_mut().release_orphaned_groups(peer));
             }
         }
     }
@@ -184,7 +190,9 @@ impl QueueLanes {
 
     /// Returns whether earlier messages of orphaned groups may still come back from a peer.
     fn awaits_groups(&self, env: &mut Env<'_>, peer: BrokerId) -> bool {
-        let since_ms = env.queue().and_then(|queue| queue.orphaned_groups_ms(peer));
+        let since_ms = env
+            .queue()
+            .and_then(|queue| queue.indexed().orphaned_groups_ms(peer));
         let Some(since_ms) = since_ms else {
             return false;
         };
@@ -247,7 +255,7 @@ impl QueueLanes {
                 && other.session.peer() != pairing.session.peer();
             is_rival && seniority(other) < seniority(pairing)
         };
-        queue.exclusive_consumer().is_some()
+        queue.indexed().exclusive_consumer().is_some()
             || queue.policy().exclusive && self.pairings.iter().any(is_ahead)
     }
 }
@@ -256,7 +264,9 @@ impl QueueLanes {
 #[inline]
 fn clear_peer_demand(queue: &mut Queue, peer: BrokerId, now_ms: u64) {
     let is_confirmed = true;
-    queue.set_peer_demand(peer, &[], is_confirmed, now_ms);
+    queue
+        .indexed_mut()
+        .set_peer_demand(peer, &[], is_confirmed, now_ms);
 }
 
 impl Env<'_> {
@@ -265,7 +275,7 @@ impl Env<'_> {
         let now_ms = self.now_ms();
         self.update_peer(|queue| {
             clear_peer_demand(queue, peer, now_ms);
-            queue.release_orphaned_groups(peer);
+            queue.indexed_mut().release_orphaned_groups(peer);
         });
     }
 

@@ -152,9 +152,10 @@ impl Visit<'_, '_> {
         // A leaving node applies neither for the home nor for the exclusive consumer's messages.
         if !self.env.shared.draining && !self.env.shared.shutdown.has_begun() {
             report.is_preferred = self.named_home() == Some(&self.env.cx.config.broker_name);
-            if let Some(consumer) = queue.exclusive_consumer() {
+            if let Some(consumer) = queue.indexed().exclusive_consumer() {
                 let priority = queue
-                    .consumer_options(consumer)
+                    .subscribers()
+                    .options(consumer)
                     .map_or(0, |options| options.priority);
                 report.exclusive = Some(priority.cast_unsigned());
             }
@@ -516,8 +517,8 @@ impl OrderState {
 
 /// Returns whether the queue has any entry, in memory or paged out.
 fn has_entries(queue: &Queue) -> bool {
-    let (in_memory, _) = queue.unpaged();
-    let (paged, _) = queue.paged();
+    let (in_memory, _) = queue.indexed().unpaged();
+    let (paged, _) = queue.indexed().paged();
     in_memory + paged > 0
 }
 
@@ -611,7 +612,7 @@ impl QueueLanes {
         let is_clustered = env.cx.network.cluster.is_some();
         let is_needed = |queue: &Queue| {
             Gate::of(queue).is_some()
-                || (is_clustered && (queue.has_groups() || env.needs_home(queue)))
+                || (is_clustered && (queue.indexed().has_groups() || env.needs_home(queue)))
         };
         let is_ordered =
             self.ordering.is_some() || (env.queue().is_some_and(is_needed) && can_have_home(env));

@@ -257,7 +257,7 @@ impl Outgoing {
         let is_holding = after_ms > 0
             && env
                 .queue()
-                .is_some_and(|queue| queue.moving_on(self.id) > 0);
+                .is_some_and(|queue| queue.lanes().moving_on(self.id) > 0);
         if is_holding && env.has_reached(self.waiting_since_ms + after_ms) {
             self.reclaim_in_doubt(
                 env,
@@ -288,7 +288,9 @@ impl Outgoing {
         let lane = self.id;
         let epoch = self.source.used();
         let sequences = env.queues.change(env.cx, env.id, |queue, turn, out| {
-            queue.reclaim(lane, epoch, numbers, how, turn, out)
+            queue
+                .lanes_mut()
+                .reclaim(lane, epoch, numbers, how, turn, out)
         });
         let sequences = sequences.unwrap_or_default();
         if matches!(how, Reclaim::Plain | Reclaim::InDoubt) {
@@ -375,7 +377,9 @@ impl Outgoing {
     pub(super) fn dead_letters(&self, env: &Env<'_>) -> bool {
         let session = self.session.and_then(|id| env.shared.outlets.session(id));
         session.is_some_and(|session| !session.terms.on_demand)
-            && env.queue().is_some_and(|queue| !queue.dead_letters())
+            && env
+                .queue()
+                .is_some_and(|queue| !queue.entries().dead_letters())
     }
 
     /// Takes back a message that the target will not take, so that the others can go on.
@@ -424,11 +428,13 @@ impl Outgoing {
                     let is_to_node = env.cx.members.others.contains_key(&self.id.peer);
                     let left = env.queues.change(env.cx, env.id, |queue, turn, _| {
                         let left = match &self.bridge {
-                            Some(bridge) => queue.forwarded(bridge, self.id, epoch, numbers, turn),
-                            None => queue.left(self.id, epoch, numbers, turn),
+                            Some(bridge) => queue
+                                .lanes_mut()
+                                .forwarded(bridge, self.id, epoch, numbers, turn),
+                            None => queue.lanes_mut().left(self.id, epoch, numbers, turn),
                         };
                         if is_to_node {
-                            queue.count_transfers_out(left.count);
+                            queue.lanes_mut().count_transfers_out(left.count);
                         }
                         left
                     });

@@ -165,7 +165,7 @@ impl QueueLanes {
             let epoch = lane.source().used();
             let numbers = lane.source().moving();
             let left = env.queues.change(env.cx, env.id, |queue, turn, _| {
-                queue.left(lane.id, epoch, numbers, turn)
+                queue.lanes_mut().left(lane.id, epoch, numbers, turn)
             });
             if let Some(count @ 1..) = left.map(|left| left.count) {
                 env.warn(&format!(

@@ -287,7 +287,9 @@ impl Inspection<'_> {
         } else {
             backlog
         };
-        let moving = self.queue.map_or(0, |queue| queue.moving_on(lane.id));
+        let moving = self
+            .queue
+            .map_or(0, |queue| queue.lanes().moving_on(lane.id));
         let traffic = self.traffic(&lane.meter, backlog, moving);
         let epoch = lane.source().epoch();
         let credit = lane.credit();
@@ -373,7 +375,8 @@ impl Inspection<'_> {
             let is_full = if outgoing {
                 backlog > 0 && status.credit == 0
             } else {
-                self.queue.is_some_and(|queue| queue.full().is_some())
+                self.queue
+                    .is_some_and(|queue| queue.capacity().full().is_some())
             };
             let shortage = (is_full && status.state == LinkState::Up)
                 .then(|| describe_shortage(Shortage::Full));

@@ -69,9 +69,9 @@ impl QueueLanes {
     /// does not treat those as backlog when it applies its limits and policies.
     pub(super) fn report_peer_credit(&self, env: &mut Env<'_>) {
         let Some(queue) = env.queue() else { return };
-        let before = queue.peer_credit();
+        let before = queue.entries().peer_credit();
         let keeps_last_values = queue.policy().last_value_key.is_some();
-        let has_excess = queue.drops_oldest() && queue.is_over_limit();
+        let has_excess = queue.capacity().drops_oldest() && queue.capacity().is_over_limit();
 
         let mut credit = 0;
         if removes_backlog(queue) && !self.activity.demand.stopped {
@@ -88,11 +88,13 @@ impl QueueLanes {
         let must_trim = (has_ended && (env.ready() > 0 || keeps_last_values))
             || (credit < before && has_excess);
         if must_trim || (has_begun && keeps_last_values) {
-            env.queues
-                .change(env.cx, env.id, |queue, _, _| queue.set_peer_credit(credit));
+            env.queues.change(env.cx, env.id, |queue, _, _| {
+                queue.entries_mut().set_peer_credit(credit)
+            });
         } else if credit != before {
-            env.queues
-                .lend(env.cx, env.id, |queue, _, _| queue.set_peer_credit(credit));
+            env.queues.lend(env.cx, env.id, |queue, _, _| {
+                queue.entries_mut().set_peer_credit(credit)
+            });
         }
     }
 
@@ -102,7 +104,7 @@ impl QueueLanes {
         self.last_credit.set_unknown(peer);
         let total = self.last_credit.total();
         env.queues.lend(env.cx, env.id, |queue, _, _| {
-            queue.set_last_peer_credit(total)
+            queue.entries_mut().set_last_peer_credit(total)
         });
     }
 
@@ -112,15 +114,18 @@ impl QueueLanes {
         let Some(queue) = env.queue() else {
             return self.last_credit.clear();
         };
-        let before = queue.last_peer_credit();
-        let was_recent = queue.is_last_peer_credit_recent();
-        let is_over_limit = queue.is_over_limit();
-        let has_expiring = queue.has_expiring();
+        let before = queue.entries().last_peer_credit();
+        let was_recent = queue.entries().is_last_peer_credit_recent();
+        let is_over_limit = queue.capacity().is_over_limit();
+        let has_expiring = queue.indexed().timers().has_expiring();
         let expires = spares_awaited_from_expiry(queue);
 
         // A shutdown pauses queues too.
         let is_paused = queue.is_paused() && !env.shared.shutdown.has_begun();
-        if (queue.drops_oldest() || expires) && !is_paused && env.cx.network.cluster.is_some() {
+        if (queue.capacity().drops_oldest() || expires)
+            && !is_paused
+            && env.cx.network.cluster.is_some()
+        {
             self.update_last_credit(env);
         } else {
             self.last_credit.clear();
@@ -134,8 +139,8 @@ impl QueueLanes {
         }
 
         let apply = |queue: &mut Queue| {
-            queue.set_last_peer_credit(total);
-            queue.set_last_peer_credit_recent(is_recent);
+            queue.entries_mut().set_last_peer_credit(total);
+            queue.entries_mut().set_last_peer_credit_recent(is_recent);
         };
 
         let spares_fewer = total < before || (was_recent && !is_recent);
@@ -173,7 +178,9 @@ impl QueueLanes {
 
     /// Keeps the messages until each of the other nodes has reported its credit again.
     fn doubt_credit_of_nodes(&mut self, env: &Env<'_>) {
-        let drops_oldest = env.queue().is_some_and(Queue::drops_oldest);
+        let drops_oldest = env
+            .queue()
+            .is_some_and(|queue| queue.capacity().drops_oldest());
         for pairing in self.pairings.iter_mut().filter(|pairing| pairing.is_node()) {
             let node = pairing.session.peer();
 
@@ -337,7 +344,9 @@ impl QueueLanes {
                 && !pairing.restrictions.is_homed
         });
         let chosen = nodes.min_by_key(rank).map(|pairing| pairing.session.id);
-        let has_groups = env.queue().is_some_and(Queue::has_groups);
+        let has_groups = env
+            .queue()
+            .is_some_and(|queue| queue.indexed().has_groups());
         let excludes_others = hands_over && has_groups && chosen.is_some();
 
         for pairing in &mut self.pairings {
@@ -588,7 +597,9 @@ impl QueueLanes {
         let backlog =
             env.queues
                 .lend_with_contents(env.cx, env.id, |queue, contents, turn, out| {
-                    queue.backlog_matching(rules.peer, cursor, filter, contents, turn, out)
+                    queue
+                        .lanes_mut()
+                        .backlog_matching(rules.peer, cursor, filter, contents, turn, out)
                 });
         match backlog {
             Some(Backlog::Ready) => pairing.backlog = surplus - sent,
@@ -723,7 +734,7 @@ pub(super) fn removes_backlog(queue: &Queue) -> bool {
     let policy = queue.policy();
     spares_awaited_from_expiry(queue)
         || policy.limit_ready_only
-        || queue.drops_oldest()
+        || queue.capacity().drops_oldest()
         || policy.last_value_key.is_some()
 }
 
@@ -780,7 +791,8 @@ fn rules(env: &Env<'_>, pairing: &Pairing, lane: Option<&Outgoing>, activity: &A
         remote.demand.len().saturating_sub(1) as u8
     };
 
-    let may_lose_messages = |queue: &Queue| queue.has_expiring() || queue.drops_oldest();
+    let may_lose_messages =
+        |queue: &Queue| queue.indexed().timers().has_expiring() || queue.capacity().drops_oldest();
 
     Rules {
         own: env.broker(),
@@ -835,8 +847,9 @@ fn delayed(env: &Env<'_>, pairing: &Pairing) -> u64 {
         return 0;
     }
 
-    let (paged, _) = queue.paged();
-    let all_stay = pairing.keeps_persistent && paged == 0 && !queue.has_delayed_non_persistent();
+    let (paged, _) = queue.indexed().paged();
+    let all_stay =
+        pairing.keeps_persistent && paged == 0 && !queue.indexed().has_delayed_non_persistent();
     if all_stay { 0 } else { queue.stats().scheduled }
 }
 

@@ -49,7 +49,9 @@ impl Lanes {
         {
             return false;
         }
-        queues.iter().any(Queue::may_have_non_persistent)
+        queues
+            .iter()
+            .any(|queue| queue.entries().may_have_non_persistent())
     }
 
     pub(super) fn begin_shutdown(&mut self, cx: &mut Context, queues: &QueueSet) {
@@ -58,7 +60,9 @@ impl Lanes {
 
         for (&id, queue_lanes) in self.by_queue.iter() {
             if queue_lanes.ordering.is_some()
-                || queues.get(id).is_some_and(Queue::may_have_non_persistent)
+                || queues
+                    .get(id)
+                    .is_some_and(|queue| queue.entries().may_have_non_persistent())
             {
                 shutdown.unfinished.insert(id);
                 self.shared.visit_schedule.push(id);
@@ -72,7 +76,8 @@ impl Env<'_> {
     /// Returns whether the node shuts down, and must give the queue's non-persistent messages to
     /// another. A queue that ends with a connection of this node needs none of that.
     pub(super) fn hands_over_messages(&self) -> bool {
-        let has_some = |queue: &Queue| queue.may_have_non_persistent() && !queue.is_paused();
+        let has_some =
+            |queue: &Queue| queue.entries().may_have_non_persistent() && !queue.is_paused();
         self.shared.shutdown.has_begun()
             && self.queue().is_some_and(has_some)
             && self.queues.outlives_node(self.cx, self.topology, self.id)
@@ -108,7 +113,7 @@ impl QueueLanes {
         // The deliveries of closing consumers and unflushed messages will be ready in a moment.
         let expects_more = env
             .queue()
-            .is_some_and(|queue| queue.stats().acquired > 0 || queue.has_unflushed());
+            .is_some_and(|queue| queue.stats().acquired > 0 || queue.entries().has_unflushed());
 
         let is_unfinished = |to: &Pairing| {
             let is_moving = self.moving_to(to.session.peer()).unwrap_or(0) > 0;

@@ -220,7 +220,7 @@ impl QueueLanes {
         queue.policy().queue_type.is_some()
             && env.cx.network.cluster.as_ref().is_some_and(moves_promptly)
             && !self.pairings.iter().any(is_homed)
-            && !queue.has_groups()
+            && !queue.indexed().has_groups()
             && !demand.selects
             && demand.unwanted == 0
             && !demand.stopped

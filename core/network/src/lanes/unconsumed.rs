@@ -64,8 +64,8 @@ impl QueueLanes {
             pairing.is_node() && pairing.remote.supply > 0 && pairing.remote.refusal.is_none()
         };
         let is_short = |queue: &Queue| {
-            let (paged, _) = queue.paged();
-            let (in_memory, _) = queue.unpaged();
+            let (paged, _) = queue.indexed().paged();
+            let (in_memory, _) = queue.indexed().unpaged();
             paged == 0 && in_memory <= MAX_UNCONSUMED
         };
         let takes_nothing = |pairing: &Pairing| {
@@ -81,7 +81,10 @@ impl QueueLanes {
         }
 
         let origin = env.queues.lend(env.cx, env.id, |queue, _, _| {
-            queue.first_ready().and_then(|at| queue.origin_of(at))
+            queue
+                .indexed_mut()
+                .first_ready()
+                .and_then(|at| queue.entries().origin_of(at))
         })??;
         let route = Route::decode(&origin.route).ok()?;
         let mut nodes = self.pairings.iter().filter(has_more);
@@ -115,7 +118,7 @@ fn may_return(env: &Env<'_>) -> bool {
     let is_delay_raised =
         env.cx.network.lanes.return_delay_ms > LaneOptions::default().return_delay_ms;
 
-    !queue.has_groups()
+    !queue.indexed().has_groups()
         && is_unlimited
         && is_ordinary
         && !env.shared.draining

@@ -55,9 +55,10 @@ impl Consumers {
         }
     }
 
-    /// Returns an upper bound of [`Consumers::demand`] in constant time.
+    /// Returns the consumers' credit, including what their links have yet to pass on, for example
+    /// because a client is not reading.
     #[inline]
-    pub(crate) fn max_demand(&self) -> u64 {
+    pub fn max_demand(&self) -> u64 {
         self.credit.saturating_add(self.withheld_credit)
     }
 

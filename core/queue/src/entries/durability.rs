@@ -95,15 +95,16 @@ impl Entries {
         self.rare.undecided_copies
     }
 
-    /// Counts the entries that wait for a flush or for a reserved copy, and those copies.
-    pub(crate) fn count_unflushed(&self) -> u64 {
+    /// Counts the entries that wait for a flush, here or on another shard. Some of them may be
+    /// confirmed already.
+    pub fn count_unflushed(&self) -> u64 {
         self.used_levels()
             .map(|level| level.staged.len() as u64)
             .sum()
     }
 
-    /// Returns whether a reserved copy holds back the entries behind it.
-    pub(crate) fn awaits_copy(&self) -> bool {
+    /// Returns whether consumers wait for the end of an [`Input::ReserveCopy`].
+    pub fn awaits_copy(&self) -> bool {
         self.undecided_copies().messages > 0
     }
 

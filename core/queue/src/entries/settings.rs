@@ -84,7 +84,7 @@ impl Entries {
 
     /// Applies the time to live that [`Self::apply_default_times`] omits because it may be outdated.
     #[cold]
-    pub(crate) fn apply_provisional_ttl(&self, head: &mut Head) {
+    pub fn apply_provisional_ttl(&self, head: &mut Head) {
         if !self.dead_letters {
             self.apply_ttl(head);
         }
@@ -127,7 +127,7 @@ impl Entries {
     }
 
     /// Returns what the queue would drop at once with the settings in `policy`.
-    pub(crate) fn overflow_under(&self, policy: &Policy) -> Overflow {
+    pub fn overflow_under(&self, policy: &Policy) -> Overflow {
         self.capacity
             .overflow_under(policy, self.dead_letters, self.fans_out)
     }

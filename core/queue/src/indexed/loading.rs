@@ -28,8 +28,8 @@ impl IndexedEntries {
         self.pager.first_from(from)
     }
 
-    /// Returns whether any entry from `first` to `last` is live, whether resident or paged.
-    pub(crate) fn has_any_between(&self, first: Sequence, last: Sequence) -> bool {
+    /// Returns whether any message from `first` to `last` is still in the queue, in whatever state.
+    pub fn has_any_between(&self, first: Sequence, last: Sequence) -> bool {
         let resident = self.base.lists().filter_map(|list| {
             let slot = list.from(first).find(|slot| slot.is_live())?;
             Some(slot.sequence)

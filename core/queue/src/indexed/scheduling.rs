@@ -35,12 +35,15 @@ impl IndexedEntries {
         }
     }
 
+    /// Returns the timers of the entries.
     #[inline]
-    pub(crate) fn timers(&self) -> &Timers {
+    pub fn timers(&self) -> &Timers {
         &self.timers
     }
 
-    pub(crate) fn stop_timers(&mut self) {
+    /// Keeps the present entries from expiring or becoming due, for the rest of this run. The queue
+    /// must have no consumers.
+    pub fn stop_timers(&mut self) {
         if let Some(timers) = self.timers.allocated() {
             timers.stop_all();
         }
@@ -227,5 +230,22 @@ impl IndexedEntries {
             }
             None => self.start_timers(level, slot.sequence, turn),
         }
+    }
+
+    /// Returns whether a non-persistent entry in memory waits for a delay or a back-off. Looks at
+    /// all delayed entries in memory.
+    pub fn has_delayed_non_persistent(&self) -> bool {
+        let mut cursor = Timer::default();
+        while let Some((sequence, level)) = self.timers().delayed_below(Sequence::MAX, &mut cursor)
+        {
+            let place = self
+                .find(level, sequence)
+                .expect("a scheduled entry is in its list");
+            if !self.slot(level, place).packed.persistent() {
+                return true;
+            }
+            cursor.sequence += 1;
+        }
+        false
     }
 }

@@ -40,7 +40,7 @@ pub struct Arrival {
     pub home: bool,
 }
 
-/// The result of [`crate::Queue::arrive`].
+/// The result of [`LanesMut::arrive`](crate::LanesMut::arrive).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Arrived {
     /// The entry has this sequence number, and becomes ready when the turn's batch is durable.

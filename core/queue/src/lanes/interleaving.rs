@@ -193,7 +193,8 @@ impl Interleaving<'_> {
     /// Begins to interleave the messages that were published at `broker`, if a backlog would delay
     /// them.
     pub fn invite(&mut self, broker: BrokerId) {
-        if self.0.is_matching() || RemoteEntries::would_wait(self.0.indexed_mut(), broker) {
+        if self.0.indexed().is_matching() || RemoteEntries::would_wait(self.0.indexed_mut(), broker)
+        {
             self.0
                 .indexed_mut()
                 .consumers_mut()

@@ -58,7 +58,7 @@ pub struct Departed {
 }
 
 /// Takes entries out of the queue for a lane.
-pub(crate) struct Departures<'a, 't> {
+pub struct Departures<'a, 't> {
     pub(crate) lanes: &'a mut Lazy<Lanes>,
     pub(crate) cx: Context<'a, 't>,
     /// No entry may leave before the next dispatch.
@@ -66,8 +66,13 @@ pub(crate) struct Departures<'a, 't> {
 }
 
 impl Departures<'_, '_> {
-    /// Hands over the `eligible` entries in queue order. Returns whether more are left.
-    pub(crate) fn leave(
+    /// Hands `eligible` entries to a lane, in queue order. They become `Moving`, are appended to
+    /// `departed`, and are recorded by a [`packhorse_store::LaneOp::Leave`].
+    ///
+    /// Returns whether more are left. If that is [`Backlog::Ready`] although the limits of
+    /// `departure` were not reached, the next entry waits for its body or for unfinished work. Then
+    /// call again after the next dispatch.
+    pub fn leave(
         &mut self,
         departure: Departure,
         cursor: &mut LaneCursor,
@@ -83,8 +88,9 @@ impl Departures<'_, '_> {
         })
     }
 
-    /// Hands over the `eligible` entries that the peer's selectors and groups allow.
-    pub(crate) fn leave_matching(
+    /// As [`Departures::leave`](crate::Departures::leave), within the
+    /// [demand](crate::IndexedEntries::set_peer_demand) of the lane's peer. Returns the entries.
+    pub fn leave_matching(
         &mut self,
         departure: Departure,
         cursor: &mut LaneCursor,
@@ -187,7 +193,7 @@ impl Departures<'_, '_> {
 
     /// Takes ready entries that came over lanes, the newest first. Stops at one that is paged or
     /// not durable yet.
-    pub(crate) fn leave_newest(
+    pub fn leave_newest(
         &mut self,
         departure: Departure,
         mut eligible: impl FnMut(Sequence, u64, Option<&Origin>) -> bool,
@@ -216,7 +222,7 @@ impl Departures<'_, '_> {
 
     /// Takes entries that wait for a delay or a back-off, the earliest first. Their heads keep the
     /// due time.
-    pub(crate) fn leave_delayed(
+    pub fn leave_delayed(
         &mut self,
         departure: Departure,
         skips_persistent: bool,
@@ -316,21 +322,6 @@ impl Departures<'_, '_> {
             origin: self.cx.entries.base.origin_of(slot.sequence),
         }
     }
-}
-
-/// Returns whether a non-persistent entry in memory waits for a delay or a back-off.
-pub(crate) fn has_delayed_non_persistent(entries: &IndexedEntries) -> bool {
-    let mut cursor = Timer::default();
-    while let Some((sequence, level)) = entries.timers().delayed_below(Sequence::MAX, &mut cursor) {
-        let place = entries
-            .find(level, sequence)
-            .expect("a scheduled entry is in its list");
-        if !entries.slot(level, place).packed.persistent() {
-            return true;
-        }
-        cursor.sequence += 1;
-    }
-    false
 }
 
 /// Makes a moving entry wait for its due time again if it is reclaimed.

@@ -27,8 +27,8 @@ pub enum Reclaim<'a> {
     /// were in doubt are forgotten too.
     Plain,
     /// The peer may have the messages, so they are flagged as redelivered. The handovers of
-    /// persistent entries are kept as [`Handover::InDoubt`], so that [`crate::Queue::left`] can
-    /// still remove the local copy.
+    /// persistent entries are kept as [`Handover::InDoubt`], so that
+    /// [`LanesMut::left`](crate::LanesMut::left) can still remove the local copy.
     InDoubt,
     /// The peer refused them, for this reason. They are dead-lettered, or become ready if this is a
     /// dead-letter queue.
@@ -37,7 +37,7 @@ pub enum Reclaim<'a> {
     Unreadable,
 }
 
-/// The result of [`crate::Queue::left`].
+/// The result of [`LanesMut::left`](crate::LanesMut::left).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Resolved {

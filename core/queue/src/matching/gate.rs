@@ -72,7 +72,7 @@ impl Gate {
         let needs_total_order = policy.home.is_some()
             || policy.exclusive
             || queue.indexed().matching().keeps_last_values()
-            || queue.exclusive_consumer().is_some();
+            || queue.indexed().exclusive_consumer().is_some();
         needs_total_order && queue.id().kind() == QueueKind::Queue && !queue.id().is_transient()
     }
 
@@ -105,7 +105,7 @@ impl Gate {
     pub fn blocks(queue: &Queue, sequence: Sequence) -> bool {
         Gate::of(queue).is_some_and(|gate| {
             matches!(gate.serving, Serving::Paused | Serving::Standby)
-                || !gate.admits(queue.origin_of(sequence))
+                || !gate.admits(queue.entries().origin_of(sequence))
         })
     }
 
@@ -187,7 +187,7 @@ impl Borrowed<'_> {
     /// out, because it is never returned and its lender would wait forever.
     pub fn lenders(self) -> impl Iterator<Item = BrokerId> {
         let entries = self.0.indexed();
-        let has_damage = self.0.any_damaged().is_some();
+        let has_damage = self.0.entries().any_damaged().is_some();
         let is_damaged = move |sequence| {
             has_damage && matches!(entries.find_live(sequence), Some((.., State::Damaged)))
         };

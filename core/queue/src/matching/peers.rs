@@ -390,9 +390,9 @@ impl IndexedEntries {
             .is_some_and(|matcher| core::mem::take(&mut matcher.wants_dispatch))
     }
 
-    /// Sets a peer's selectors, each with its credit. [`crate::Queue::leave_matching`] then gives
-    /// the peer only matching messages, of groups that nobody else owns. An empty list lifts both
-    /// restrictions.
+    /// Sets a peer's selectors, each with its credit.
+    /// [`Departures::leave_matching`](crate::Departures::leave_matching) then gives the peer only
+    /// matching messages, of groups that nobody else owns. An empty list lifts both restrictions.
     ///
     /// `is_confirmed` says that no message is on its way to the peer, so none is deducted from the
     /// credit.

@@ -19,7 +19,8 @@ const SELECTOR_BYTES_PER_STEP: usize = 8;
 /// Decodes messages and routes, whose formats the queue does not know.
 pub trait Contents {
     /// Calls `read` with the fields of a message. For a large message it may instead begin to read
-    /// the file, and call [`crate::Queue::on_prefix_loaded`] later.
+    /// the file, and call [`Subscribers::on_prefix_loaded`](crate::Subscribers::on_prefix_loaded)
+    /// later.
     fn inspect(&mut self, message: Inspected<'_>, read: &mut dyn FnMut(&dyn Fields));
 
     /// Returns whether a message with this origin has been at `broker`.

@@ -25,7 +25,7 @@ pub(super) fn apply(
         } => queue.indexed_mut().subscribe(consumer, pre_settled),
         Input::Browse { consumer } => queue.add_browser(consumer),
         Input::Unsubscribe { consumer, cause } => queue.unsubscribe(consumer, cause),
-        Input::Credit { consumer, limit } => queue.subscribers().set_limit(consumer, limit),
+        Input::Credit { consumer, limit } => queue.subscribers_mut().set_limit(consumer, limit),
         Input::BlockedCredit { consumer, credit } => queue
             .indexed_mut()
             .consumers_mut()
@@ -48,7 +48,7 @@ pub(super) fn apply(
 
         // Data from the store.
         Input::Loaded { buffer, loaded } => queue
-            .subscribers()
+            .subscribers_mut()
             .on_bodies_loaded(buffer, loaded, turn, out),
         Input::Recovered(entry) => queue.recover_entry(*entry, turn, out),
 

@@ -94,7 +94,7 @@ impl RetentionMut<'_> {
 
     /// As [`Input::Delete`](crate::Input::Delete), but only marks the stored queue as deleted. The
     /// caller retains its stored entries, and then deletes it. Call
-    /// [`Queue::reclaim_all`](crate::Queue::reclaim_all) first.
+    /// [`LanesMut::reclaim_all`](crate::LanesMut::reclaim_all) first.
     pub fn mark_deleted(
         &mut self,
         reason: DiscardReason,

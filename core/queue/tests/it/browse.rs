@@ -65,7 +65,7 @@ fn a_browser_shows_what_others_hold_in_slices_and_never_again() {
     );
     while rig.dispatch(Q, 64) {}
     assert_eq!(seen(&mut rig), [0; 0]);
-    assert!(rig.queue(Q).quiet_for(browser));
+    assert!(rig.queue(Q).activity().is_drained_for(browser));
 
     rig.send(Q, 7, 4, false);
     assert!(!rig.dispatch(Q, 64));

@@ -64,11 +64,11 @@ fn nothing_overtakes_a_reserved_copy() {
 
     release(&mut rig, second);
     assert_eq!(rig.queue(Q).ready(), 0);
-    assert_eq!(rig.queue(Q).count_unflushed(), 4);
+    assert_eq!(rig.queue(Q).entries().count_unflushed(), 4);
 
     release(&mut rig, first);
     assert_eq!(rig.queue(Q).ready(), 4);
-    assert!(!rig.queue(Q).awaits_copy());
+    assert!(!rig.queue(Q).entries().awaits_copy());
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use crate::rig::{DLQ, Q, Rig};
 use bytes::Bytes;
 use packhorse_model::{Outcome, ReturnCause};
-use packhorse_queue::{ConsumerId, Input};
+use packhorse_queue::ConsumerId;
 
 /// Returns a rig with one message that each of `count` consumers has refused. They have no credit.
 fn refused_by(count: u64) -> Rig {
@@ -83,7 +83,10 @@ fn retries_for_a_full_dead_letter_queue_do_not_grow_with_the_backlog() {
         let mut rig = waiting_dead_letters(count);
         (0..30).for_each(|_| rig.pass(100));
         assert_eq!(
-            (rig.relocations.len(), rig.queue(Q).waiting_for_room()),
+            (
+                rig.relocations.len(),
+                rig.queue(Q).relocations().waiting_for_room()
+            ),
             (3 * 256, count)
         );
         rig.dead_letter_queue_full = false;

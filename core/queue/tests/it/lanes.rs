@@ -171,9 +171,9 @@ impl Node {
                     self.queue = Queue::new(id, name, settings, next, reserved, false);
                 }
                 Recovered::Entry(entry) => self.input(Input::Recovered(entry)),
-                Recovered::Origins { run, .. } => self.queue.recover_origins(run),
+                Recovered::Origins { run, .. } => self.queue.entries_mut().recover_origins(run),
                 Recovered::Lane(lane) => {
-                    self.turn(|queue, turn, _| queue.recover_lane(&lane, turn))
+                    self.turn(|queue, turn, _| queue.lanes_mut().recover_lane(&lane, turn))
                 }
                 _ => {}
             }
@@ -201,7 +201,7 @@ impl Node {
         self.turn(|queue, turn, _| {
             let message = message(turn, priority, persistent);
             let origin = origin(from);
-            queue.arrive(
+            queue.lanes_mut().arrive(
                 Arrival {
                     lane: IN,
                     epoch: 1,
@@ -232,7 +232,9 @@ impl Node {
             };
             let eligible = |sequence, _, _: Option<&Origin>| eligible(sequence);
             backlog = self.turn(|queue, turn, out| {
-                queue.leave(departure, &mut cursor, eligible, &mut departed, turn, out)
+                queue
+                    .departures(turn, out)
+                    .leave(departure, &mut cursor, eligible, &mut departed)
             });
             self.flush();
         }
@@ -242,7 +244,7 @@ impl Node {
     }
 
     fn reclaim(&mut self, numbers: std::ops::Range<u64>, how: Reclaim<'_>) -> Vec<Sequence> {
-        self.turn(|queue, turn, out| queue.reclaim(OUT, 1, numbers, how, turn, out))
+        self.turn(|queue, turn, out| queue.lanes_mut().reclaim(OUT, 1, numbers, how, turn, out))
     }
 
     /// Delivers one entry to a new consumer, with at most so many flushes, and settles it.
@@ -381,7 +383,8 @@ impl Model {
                         .extract_if(.., |_, entry| is_named(entry))
                         .map(|(key, entry)| (key, entry.persistent)),
                 );
-                let resolved = node.turn(|queue, turn, _| queue.left(OUT, 1, numbers, turn));
+                let resolved =
+                    node.turn(|queue, turn, _| queue.lanes_mut().left(OUT, 1, numbers, turn));
                 assert_eq!(resolved.count as usize, self.abroad.len() - before);
             }
             9 | 10 => {
@@ -451,7 +454,7 @@ let mut model = Model::default();
 let stats = node.queue.stats();
 let ready = model.ready().count() as u64;
             let moving = model.entries.len() as u64 - ready;
-            assert_eq!((stats.ready, stats.moving, node.queue.moving_on(OUT)), (ready, moving, moving));
+            assert_eq!((stats.ready, stats.moving, node.queue.lanes().moving_on(OUT)), (ready, moving, moving));
         }
     }
 }
@@ -483,11 +486,14 @@ fn a_late_answer_removes_only_spare_copies_of_entries_reclaimed_in_doubt() {
     node.restart();
     assert_eq!(node.receive(3, Outcome::Acknowledge).unwrap().deliveries, 1);
     assert_eq!(node.arrive(2, true, 4, true), Arrived::Duplicate);
-    let resolved = node.turn(|queue, turn, _| queue.left(OUT, 1, 0..3, turn));
+    let resolved = node.turn(|queue, turn, _| queue.lanes_mut().left(OUT, 1, 0..3, turn));
     assert_eq!((resolved.count, resolved.duplicated), (1, vec![0]));
     assert_eq!(node.receive(3, Outcome::Acknowledge).unwrap().sequence, 2);
     assert_eq!(
-        (node.queue.stats().depth, node.queue.handovers(OUT).count()),
+        (
+            node.queue.stats().depth,
+            node.queue.lanes().handovers(OUT).count()
+        ),
         (0, 0)
     );
 }
@@ -533,7 +539,7 @@ fn a_false_origin_replaces_nothing() {
 fn moving_entries_survive_a_purge_and_can_be_refused_or_unreadable() {
     let mut node = Node::with_messages(2);
     node.leave(2, |_| true);
-    node.turn(|queue, _, _| queue.remove_as(&Remover::BROKER).purge(1, u64::MAX));
+    node.turn(|queue, _, _| queue.remove_as(&Remover::default()).purge(1, u64::MAX));
     assert!(node.receive(2, Outcome::Acknowledge).is_none());
     node.reclaim(0..1, Reclaim::Refused("too large"));
     node.reclaim(1..2, Reclaim::Unreadable);
@@ -593,7 +599,10 @@ fn an_older_message_does_not_replace_one_that_has_its_number() {
     node.flush();
     node.leave(1, |_| true);
     assert_eq!(
-        (node.arrive(0, true, 4, true), node.queue.moving_on(OUT)),
+        (
+            node.arrive(0, true, 4, true),
+            node.queue.lanes().moving_on(OUT)
+        ),
         (Arrived::Stored(1), 1)
     );
 }

@@ -99,7 +99,7 @@ fn subscribe(queue: &mut Queue, id: u64, selector: &str) {
             pre_settled: true,
         },
     );
-    queue.set_consumer_options(consumer, options);
+    queue.subscribers_mut().set_options(consumer, options);
     handle(
         queue,
         Input::Credit {
@@ -115,7 +115,7 @@ fn dispatch(queue: &mut Queue) -> Vec<u64> {
     let mut has_more = true;
 
     while has_more {
-        let before = queue.matching_stats().examined_total;
+        let before = queue.indexed().matching_stats().examined_total;
         has_more = queue.dispatch_with(
             &mut Lengths(0),
             &mut turn(&mut Batch::default()),
@@ -123,7 +123,7 @@ fn dispatch(queue: &mut Queue) -> Vec<u64> {
             &mut out,
         );
         assert!(
-            queue.matching_stats().examined_total - before <= 256,
+            queue.indexed().matching_stats().examined_total - before <= 256,
             "a dispatch is one short slice"
         );
     }
@@ -153,7 +153,7 @@ fn a_message_costs_the_same_for_any_number_of_consumers() {
         served.sort_unstable();
         assert_eq!(served, Vec::from_iter(1..=1_000), "{selector}");
         assert_eq!(
-            queue.matching_stats().examined_total,
+            queue.indexed().matching_stats().examined_total,
             BACKLOG + reads * 1_000,
             "{selector}"
         );
@@ -178,7 +178,7 @@ fn short_lived_consumers_do_not_examine_the_backlog_again() {
             assert!(dispatch(&mut queue).is_empty());
         }
         assert_eq!(
-            queue.matching_stats().examined_total,
+            queue.indexed().matching_stats().examined_total,
             BACKLOG + reads * 200,
             "{selector}"
         );
@@ -200,5 +200,5 @@ fn a_long_search_does_not_hold_up_other_consumers() {
             &mut out
         ));
     }
-    assert!(queue.matching_stats().examined_total < BACKLOG / 2);
+    assert!(queue.indexed().matching_stats().examined_total < BACKLOG / 2);
 }

@@ -410,7 +410,11 @@ fn the_third_seen_return_moves_to_the_dead_letter_queue_once_whatever_a_crash_ke
         );
         assert!(!durable || dead.len() == 1, "a durable move is done");
         if dead.len() == 1 {
-            let overlay = rig.queue(DLQ).overlay(4, 0).expect("it has a history");
+            let overlay = rig
+                .queue(DLQ)
+                .entries()
+                .overlay(4, 0)
+                .expect("it has a history");
             assert_eq!(
                 overlay.dead_letter.as_ref(),
                 Some(&letter),
@@ -651,12 +655,13 @@ fn a_message_undeliverable_to_one_consumer_hinders_nobody() {
         [2, 3],
         "the next ones come"
     );
-    assert!(!rig.queue(Q).quiet_for(one));
+    assert!(!rig.queue(Q).activity().is_drained_for(one));
 
     let got = rig.receive(Q, two, 3);
     assert_eq!(numbers(&got), [0, 1, 4]);
     assert_eq!(
         rig.queue(Q)
+            .entries()
             .overlay(4, got[0].key.sequence)
             .unwrap()
             .annotations,
@@ -668,8 +673,11 @@ fn a_message_undeliverable_to_one_consumer_hinders_nobody() {
     }
     rig.flush();
     assert_eq!(numbers(&rig.receive(Q, one, 5)), [5]);
-    assert!(rig.queue(Q).quiet_for(one), "nothing is left for it");
-    assert!(!rig.queue(Q).quiet_for(two));
+    assert!(
+        rig.queue(Q).activity().is_drained_for(one),
+        "nothing is left for it"
+    );
+    assert!(!rig.queue(Q).activity().is_drained_for(two));
 
     rig.unsubscribe(Q, one, false);
     rig.flush();

@@ -28,7 +28,7 @@ fn a_backlog_expires_in_slices_and_a_full_target_is_offered_only_a_few() {
     }
     assert_eq!(
         (
-            rig.queue(Q).waiting_for_expiry_queue(),
+            rig.queue(Q).relocations().waiting_for_expiry_queue(),
             rig.relocations.len()
         ),
         (5_000, 256)

@@ -38,7 +38,7 @@ pub(super) fn add_queues(broker: &Broker<'_>, inventory: &mut Inventory) {
 
     for queue in ids.into_iter().filter_map(|id| broker.queues.get(id)) {
         let has_scheduled = queue.name().as_str() == SCHEDULER_QUEUE
-            || (queue.occupancy().0 > queue.ready() && queue.stats().scheduled > 0);
+            || (queue.capacity().occupancy().0 > queue.ready() && queue.stats().scheduled > 0);
         if has_scheduled && let Some(address) = broker.topology.address_of(queue.id()) {
             inventory.scheduled.push((queue.id(), address));
         }

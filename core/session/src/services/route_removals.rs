@@ -203,10 +203,13 @@ fn measure(broker: &mut Broker<'_>, id: u64, queue: QueueId) {
     };
 
     // Skip letters that were already refused once, because their retries can go on for a long time.
-    let resident = queue.entries(0).find(|entry| entry.deliveries == 0);
+    let resident = queue
+        .indexed()
+        .entries(0)
+        .find(|entry| entry.deliveries == 0);
     let resident = resident.map(|entry| entry.sequence);
-    let next = queue.next_sequence();
-    let oldest = [resident, queue.first_paged(0)]
+    let next = queue.entries().next_sequence();
+    let oldest = [resident, queue.indexed().first_paged(0)]
         .into_iter()
         .flatten()
         .fold(next, Sequence::min);

@@ -151,6 +151,7 @@ fn numbers_of(broker: &Broker<'_>, queue: &Queue) -> Vec<u64> {
             .map_or(0, |topic| topic.published_total),
     };
     let first_deliveries: u64 = queue
+        .capacity()
         .latency()
         .delivery
         .buckets()

@@ -121,7 +121,9 @@ impl Intake<'_, '_> {
             return;
         };
         if applies_defaults {
-            self.publisher.driver.slots[slot].apply_default_times(&mut head);
+            self.publisher.driver.slots[slot]
+                .entries()
+                .apply_default_times(&mut head);
         }
         self.publisher
             .topics
@@ -155,7 +157,9 @@ impl Intake<'_, '_> {
         let offered = &self.contents.messages[copy.message as usize];
         let is_recorded = is_recorded(&head, &self.contents.payload(offered));
         if is_recorded {
-            self.publisher.driver.slots[slot].register(self.cx.storage.batch());
+            self.publisher.driver.slots[slot]
+                .entries_mut()
+                .register(self.cx.storage.batch());
         }
 
         let content = self.cache_body(copy.message, &head);
@@ -342,7 +346,7 @@ fn conclude_routed(
     {
         // The round's record has the id already, so the queue must not write it again.
         let queue = &mut publisher.driver.slots[slot];
-        queue.apply_durability(&mut head);
+        queue.entries().apply_durability(&mut head);
         KnownIds::from(queue).remember(id, head.persistent(), cx.broker_ms());
     }
     delay_confirm(publisher, cx, slot, verdict, send, length);

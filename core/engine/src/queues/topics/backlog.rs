@@ -61,7 +61,9 @@ impl TopicsMut<'_> {
         // A topic may fan out entries before they are durable. A forwarder must not: after a crash,
         // the other broker would send those messages again.
         if queue.id().kind() == QueueKind::Topic {
-            queue.release_submitted(&mut cx.storage.turn(cx.now));
+            queue
+                .indexed_mut()
+                .release_submitted(&mut cx.storage.turn(cx.now));
         }
 
         while !cx.storage.pressure().pauses_reading && self.may_fan_out(cx) {
@@ -74,7 +76,7 @@ impl TopicsMut<'_> {
     /// Fans out the next entry of a source. Returns `None` if there is none, or if it must wait.
     fn pass_on_next(&mut self, cx: &mut Context, slot: usize) -> Option<()> {
         let (sequence, head, content) = self.driver.lend(cx, slot, |queue, turn, out| {
-            queue.next_to_pass_on(turn, out)
+            queue.indexed_mut().next_to_pass_on(turn, out)
         })?;
 
         // Selectors need the prefix of a large message, which has its headers and properties.
@@ -97,7 +99,9 @@ impl TopicsMut<'_> {
         }
 
         let publisher = self.source_mut(slot).publishers.of(sequence);
-        let overlay = self.driver.slots[slot].overlay(head.level(), sequence);
+        let overlay = self.driver.slots[slot]
+            .entries()
+            .overlay(head.level(), sequence);
         let letter = overlay
             .filter(|overlay| overlay.dead_letter.is_some())
             .cloned();
@@ -115,7 +119,9 @@ impl TopicsMut<'_> {
             if is_dead_letter {
                 queue.dead_letter_unrouted(head.level(), sequence, turn, out);
             } else {
-                queue.remove_passed_on(head.level(), sequence, turn);
+                queue
+                    .indexed_mut()
+                    .remove_passed_on(head.level(), sequence, turn);
             }
         });
         Some(())
@@ -162,7 +168,7 @@ impl TopicView<'_> {
     pub(in crate::queues) fn awaits_fan_out(self, slot: usize) -> bool {
         let queue = &self.driver.slots[slot];
         super::is_bindable(queue.id())
-            && (queue.has_unflushed()
+            && (queue.entries().has_unflushed()
                 || self.topics.has_backlog_for(queue.id())
                 || self.topics.hosted.reporter.is_polling(slot))
     }

@@ -64,7 +64,7 @@ impl TopicsMut<'_> {
         let needs_entry = message.payload.file().is_some() && self.source_mut(slot).has_selectors();
         let queue = &self.driver.slots[slot];
         let id = queue.id();
-        let sequence = queue.next_sequence();
+        let sequence = queue.entries().next_sequence();
         if needs_entry
             || keeps_unrouted(queue)
             || queue.has_backlog()
@@ -95,7 +95,7 @@ impl TopicsMut<'_> {
         self.fan_out(cx, slot, &publication, body);
         remember_identity(cx, self.driver, slot, message);
 
-        if self.driver.slots[slot].limited() {
+        if self.driver.slots[slot].capacity().limited() {
             self.measure_targets(cx, slot);
         }
     }
@@ -110,8 +110,8 @@ impl TopicsMut<'_> {
         let topic = &self.driver.slots[slot];
         let id = topic.id();
         let entry = Messages::Entries {
-            first: topic.next_sequence(),
-            end: topic.next_sequence() + 1,
+            first: topic.entries().next_sequence(),
+            end: topic.entries().next_sequence() + 1,
         };
         self.source_mut(slot).note(cx, id, entry, client);
     }
@@ -244,7 +244,9 @@ impl TopicsMut<'_> {
                 Place::Slot(to) => {
                     let mut head = head.for_queue(id);
                     if applies_defaults {
-                        self.driver.slots[to].apply_default_times(&mut head);
+                        self.driver.slots[to]
+                            .entries()
+                            .apply_default_times(&mut head);
                     }
                     enqueue_copy(cx, self.driver, to, head, payload, body, overlay);
                 }

@@ -60,14 +60,14 @@ impl LimitedSources {
 impl TopicView<'_> {
     pub(super) fn occupancy(self, place: Place) -> (u64, u64) {
         match place {
-            Place::Slot(slot) => self.driver.slots[slot].occupancy(),
+            Place::Slot(slot) => self.driver.slots[slot].capacity().occupancy(),
             Place::Remote(queue) => self.topics.mirrors.occupancy(queue),
         }
     }
 
     fn drops_oldest(self, place: Place) -> bool {
         match place {
-            Place::Slot(slot) => self.driver.slots[slot].on_full() == OnFull::DropOldest,
+            Place::Slot(slot) => self.driver.slots[slot].capacity().on_full() == OnFull::DropOldest,
             Place::Remote(queue) => self.topics.mirrors.drops_oldest(queue),
         }
     }
@@ -87,8 +87,8 @@ impl TopicsMut<'_> {
     /// limits. Targets that drop their oldest messages are skipped, since they always have room.
     pub(super) fn measure_targets(&mut self, cx: &mut Context, slot: usize) {
         let queue = &mut self.driver.slots[slot];
-        if !queue.limited() {
-            queue.set_downstream((0, 0));
+        if !queue.capacity().limited() {
+            queue.capacity_mut().set_downstream((0, 0));
             return self.topics.limited.remove(cx, slot, queue.id());
         }
 
@@ -102,7 +102,9 @@ impl TopicsMut<'_> {
                 most_bytes = bytes.max(most_bytes);
             }
         }
-        self.driver.slots[slot].set_downstream((most_messages, most_bytes));
+        self.driver.slots[slot]
+            .capacity_mut()
+            .set_downstream((most_messages, most_bytes));
 
         self.topics.limited.slots.insert(slot);
         if cx.config.shards > 1 {
@@ -131,12 +133,12 @@ impl TopicsMut<'_> {
             let view = self.view();
             let source = &self.driver.slots[slot];
             let mut blocked = SortedMap::new();
-            if source.full().is_some()
+            if source.capacity().full().is_some()
                 && let producers @ 1.. = count_blocked(slot)
             {
                 for (id, place) in view.targets(slot) {
                     if matches!(place, Place::Remote(_))
-                        && source.is_filled_by(view.occupancy(place))
+                        && source.capacity().is_filled_by(view.occupancy(place))
                     {
                         blocked.insert(id, producers);
                     }

@@ -136,14 +136,14 @@ impl Reporter {
     /// The registry counts the copies itself as it sends them.
     pub(super) fn observe(&mut self, cx: &Context, slot: usize, queue: &Queue) {
         let known = self.queues.get_or_default(slot);
-        let (messages, bytes) = queue.occupancy();
+        let (messages, bytes) = queue.capacity().occupancy();
         let offset = (
             messages.wrapping_sub(known.received_messages),
             bytes.wrapping_sub(known.received_bytes),
         );
         let fill = Fill {
             offset,
-            drops_oldest: queue.on_full() == OnFull::DropOldest,
+            drops_oldest: queue.capacity().on_full() == OnFull::DropOldest,
         };
 
         if known.reported != fill {

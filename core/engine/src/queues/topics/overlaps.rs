@@ -29,7 +29,7 @@ impl TopicsMut<'_> {
             // A topic that has not fed the subscription so far gives it only new messages.
             let since = match old_target {
                 Some(target) => target.since,
-                None => self.driver.slots[source].next_sequence(),
+                None => self.driver.slots[source].entries().next_sequence(),
             };
             self.connect_subscription(source, id, since);
         }

@@ -38,7 +38,9 @@ impl HeldConfirms {
     /// Holds a reply until the home has all messages that are in the queue now.
     pub(in crate::lanes) fn hold(&mut self, env: &Env<'_>, reply: Due) {
         self.waiters.push_back(Waiter {
-            below: env.queue().map_or(0, |queue| queue.next_sequence()),
+            below: env
+                .queue()
+                .map_or(0, |queue| queue.entries().next_sequence()),
             stored_by: env.cx.storage.last_written(),
             deadline_ms: env.now_ms() + TIMEOUT_MS,
             reply,
@@ -109,7 +111,7 @@ impl HeldConfirms {
 /// that the home has lent need not, but paged entries always count.
 fn first_unsent(queue: &Queue, from: Sequence, home: Option<BrokerId>) -> Option<Sequence> {
     let is_lent = |origin: Origin| home.is_some() && Origin::lender(&origin.route) == home;
-    let waiting = queue.entries(from).filter(|entry| {
+    let waiting = queue.indexed().entries(from).filter(|entry| {
         matches!(
             entry.state,
             State::Staged | State::Available | State::Moving
@@ -117,6 +119,9 @@ fn first_unsent(queue: &Queue, from: Sequence, home: Option<BrokerId>) -> Option
     });
     let resident = waiting
         .map(|entry| entry.sequence)
-        .find(|sequence| !queue.origin_of(*sequence).is_some_and(is_lent));
-    resident.into_iter().chain(queue.first_paged(from)).min()
+        .find(|sequence| !queue.entries().origin_of(*sequence).is_some_and(is_lent));
+    resident
+        .into_iter()
+        .chain(queue.indexed().first_paged(from))
+        .min()
 }

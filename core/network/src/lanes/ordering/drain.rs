@@ -35,9 +35,9 @@ impl GroupDrain {
                 && !visit.has_left(node)
         };
         let best = || {
-            let nodes = visit
-                .nodes()
-                .filter(|to| queue.has_groups() && to.remote_exists && accepts(to.session.peer()));
+            let nodes = visit.nodes().filter(|to| {
+                queue.indexed().has_groups() && to.remote_exists && accepts(to.session.peer())
+            });
             nodes
                 .max_by_key(|to| (to.has_demand(), Reverse(to.session.peer())))
                 .map(|to| to.session.peer())

@@ -287,7 +287,10 @@ impl Home {
         // Queues that receive those must not drop them.
         let deduplicates = visit.env.cx.config.duplicate_ids.max > 0
             && !visit.env.id.has_virtual_topic()
-            && visit.env.queue().is_some_and(|queue| !queue.dead_letters());
+            && visit
+                .env
+                .queue()
+                .is_some_and(|queue| !queue.entries().dead_letters());
 
         for pairing in visit.nodes_mut() {
             let node = pairing.session.peer();
@@ -361,7 +364,10 @@ impl Home {
             .all(|node| visit.node(node).is_some());
         let below = match self.handover {
             Some(handover) => Some(handover.below),
-            None => visit.env.queue().map(|queue| queue.next_sequence()),
+            None => visit
+                .env
+                .queue()
+                .map(|queue| queue.entries().next_sequence()),
         };
         self.handover = match (best, below) {
             (Some(to), Some(below)) if can_finish => Some(Handover {
@@ -415,11 +421,14 @@ impl Home {
         let is_ready = visit.latest_report(successor).takes_over
             && !is_held_elsewhere(visit, loans, successor)
             && !visit.has_former_target(Targets::Borrowers(loans));
-        let first_in_memory = queue.entries(0).find(|entry| entry.state != State::Damaged);
+        let first_in_memory = queue
+            .indexed()
+            .entries(0)
+            .find(|entry| entry.state != State::Damaged);
         let first = first_in_memory
             .map(|entry| entry.sequence)
             .into_iter()
-            .chain(queue.first_paged(0))
+            .chain(queue.indexed().first_paged(0))
             .min();
         let pushes = is_ready && !(visit.env.shared.draining && visit.is_bridged());
 
@@ -479,7 +488,7 @@ fn moves_at_shutdown(visit: &Visit<'_, '_>) -> bool {
         return false;
     };
 
-    let (messages, bytes) = queue.occupancy();
+    let (messages, bytes) = queue.capacity().occupancy();
     let is_short = messages <= SHUTDOWN_MESSAGES && bytes <= SHUTDOWN_BYTES;
     let is_worth_moving =
         (is_short && visit.nodes().any(Pairing::has_demand)) || visit.env.hands_over_messages();
@@ -499,8 +508,9 @@ fn has_usable_credit(visit: &Visit<'_, '_>) -> bool {
         Serving::All => visit.queue_lanes.activity.demand.credit > 0,
         Serving::Exclusive => visit.env.queue().is_some_and(|queue| {
             queue
+                .indexed()
                 .exclusive_consumer()
-                .is_some_and(|id| queue.credit_of(id) > 0)
+                .is_some_and(|id| queue.subscribers().credit_of(id) > 0)
         }),
         _ => false,
     }

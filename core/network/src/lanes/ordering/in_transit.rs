@@ -75,5 +75,5 @@ fn awaits_node(cx: &Context, queue: &Queue, lane: &Outgoing) -> bool {
     lane.moving() > 0
         && lane.leads_to_node(cx)
         && !matches!(lane.source().phase(), Phase::Conflict(_))
-        && queue.moving_on(lane.id) > 0
+        && queue.lanes().moving_on(lane.id) > 0
 }

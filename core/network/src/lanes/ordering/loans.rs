@@ -124,7 +124,7 @@ impl Loans {
             let has_groups = visit
                 .env
                 .queue()
-                .is_some_and(|queue| queue.peers().any(|peer| peer == node));
+                .is_some_and(|queue| queue.indexed().peers().any(|peer| peer == node));
             let stays = (loan.is_open || is_in_use) && !ends_all && !visit.has_left(node);
             if !stays {
                 let key = (visit.env.id, node).encode();
@@ -169,7 +169,7 @@ impl Loans {
             // a shutdown pushes to gets the groups whatever its consumers are.
             let has_orphans = is_open
                 && !pairing.keeps_persistent
-                && queue.is_some_and(|queue| queue.orphaned_groups_ms(node).is_some());
+                && queue.is_some_and(|queue| queue.indexed().orphaned_groups_ms(node).is_some());
             pairing.restrictions.report.recalls |= has_orphans;
             if returns {
                 pairing.restrictions.intake = Intake::Returned;

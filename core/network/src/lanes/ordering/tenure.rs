@@ -88,7 +88,7 @@ impl Tenure {
         let Some(queue) = visit.env.queue() else {
             return;
         };
-        let next_sequence = queue.next_sequence();
+        let next_sequence = queue.entries().next_sequence();
         let is_idle = !is_in_use
             && is_empty(queue)
             && visit.nodes().all(|from| from.remote.supply == 0)
@@ -156,7 +156,7 @@ fn have_sources_answered(visit: &Visit<'_, '_>) -> bool {
 
 /// Returns whether the queue has no message, and no transaction that may add one.
 pub(super) fn is_empty(queue: &Queue) -> bool {
-    !has_entries(queue) && !queue.has_backlog() && queue.transactions().next().is_none()
+    !has_entries(queue) && !queue.has_backlog() && queue.transactions().undecided().next().is_none()
 }
 
 pub(super) fn has_duplicate_ids(env: &mut Env<'_>) -> bool {

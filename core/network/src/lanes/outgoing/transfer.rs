@@ -86,12 +86,20 @@ impl Outgoing {
             .queues
             .lend_with_contents(env.cx, env.id, |queue, contents, turn, out| {
                 if rules.send_policy.is_unconsumed() {
-                    return queue.leave_newest(departure, filter, turn, out);
+                    return queue.departures(turn, out).leave_newest(departure, filter);
                 }
-                let batch =
-                    queue.leave_matching(departure, cursor, &mut filter, contents, turn, out);
+                let batch = queue.departures(turn, out).leave_matching(
+                    departure,
+                    cursor,
+                    &mut filter,
+                    contents,
+                );
                 if batch.is_empty() && rules.takes_delayed {
-                    queue.leave_delayed(departure, rules.keeps_persistent, filter, turn, out)
+                    queue.departures(turn, out).leave_delayed(
+                        departure,
+                        rules.keeps_persistent,
+                        filter,
+                    )
                 } else {
                     batch
                 }

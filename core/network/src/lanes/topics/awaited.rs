@@ -385,7 +385,7 @@ impl Lanes {
         let is_empty = host
             .queues
             .get(id)
-            .is_none_or(|queue| queue.occupancy().0 == 0);
+            .is_none_or(|queue| queue.capacity().occupancy().0 == 0);
         if !is_wanted || has_other_route || is_empty {
             return false;
         }

@@ -73,7 +73,7 @@ impl World {
             waiting,
         });
         self.queue
-            .remove_as(&Remover::BROKER)
+            .remove_as(&Remover::default())
             .move_oldest(token, limit, false);
     }
 
@@ -302,19 +302,19 @@ impl World {
         };
 
         assert_eq!(
-            self.queue.limited(),
+            self.queue.capacity().limited(),
             most_messages != u64::MAX || most_bytes != u64::MAX
         );
-        assert_eq!(self.queue.full(), full_for(1));
+        assert_eq!(self.queue.capacity().full(), full_for(1));
         for length in [1, 20, 300] {
             let rejects = self.limits.on_full == OnFull::Reject;
             assert_eq!(
-                self.queue.refuses(length),
+                self.queue.capacity().refuses(length),
                 full_for(length).filter(|_| rejects)
             );
             let takes = full_for(length).is_none()
                 || self.limits.on_full == OnFull::DropOldest && !self.dead_letters;
-            assert_eq!(self.queue.takes(length), takes);
+            assert_eq!(self.queue.capacity().takes(length), takes);
         }
 
         let share = self.queue.share(3, 10);

@@ -90,11 +90,14 @@ impl World {
                 && self.ending.is_empty()
                 && (self.ready() == 0 || browser.quiet);
             assert_eq!(
-                self.queue.quiet_for(ConsumerId(*id)),
+                self.queue.activity().is_drained_for(ConsumerId(*id)),
                 quiet,
                 "quiet for the browser {id}"
             );
-            assert_eq!(self.queue.credit_of(ConsumerId(*id)), browser.credit());
+            assert_eq!(
+                self.queue.subscribers().credit_of(ConsumerId(*id)),
+                browser.credit()
+            );
         }
         for id in self.consumers.keys().copied().chain([u64::MAX]) {
             let nothing = if self.consumers.contains_key(&id) {
@@ -104,7 +107,7 @@ impl World {
             };
             let quiet = self.leaving.is_empty() && self.ending.is_empty() && nothing;
             assert_eq!(
-                self.queue.quiet_for(ConsumerId(id)),
+                self.queue.activity().is_drained_for(ConsumerId(id)),
                 quiet,
                 "quiet for {id}"
             );
@@ -130,6 +133,7 @@ impl World {
         for (sequence, entry) in &self.entries {
             let overlay = self
                 .queue
+                .entries()
                 .overlay(entry.level, *sequence)
                 .map(|o| o.annotations.to_vec());
             assert_eq!(overlay, entry.overlay);

@@ -235,7 +235,7 @@ impl World {
                     spared: None,
                 });
                 self.queue
-                    .remove_as(&Remover::BROKER)
+                    .remove_as(&Remover::default())
                     .purge(token, u64::MAX);
             }
             22 => self.begin_move(a, b),
@@ -369,7 +369,9 @@ impl World {
         for (sequence, entry) in &mut self.entries {
             let wanted = !entry.stored && entry.buffer < oldest;
             assert_eq!(
-                self.queue.spill(entry.level, *sequence, entry.buffer + 1),
+                self.queue
+                    .eviction(entry.buffer + 1)
+                    .spill(entry.level, *sequence),
                 None,
                 "it is in another buffer"
             );
@@ -377,14 +379,19 @@ impl World {
                 continue;
             }
 
-            let spilled = self.queue.spill(entry.level, *sequence, entry.buffer);
+            let spilled = self
+                .queue
+                .eviction(entry.buffer)
+                .spill(entry.level, *sequence);
             assert_eq!(
                 spilled.is_some(),
                 wanted,
                 "only what lives and is in memory only is spilled"
             );
             assert_eq!(
-                self.queue.spill(entry.level, *sequence, entry.buffer),
+                self.queue
+                    .eviction(entry.buffer)
+                    .spill(entry.level, *sequence),
                 None,
                 "once"
             );
@@ -416,7 +423,7 @@ impl World {
         for gone in &self.keys {
             if !self.entries.contains_key(&gone.sequence) {
                 assert_eq!(
-                    self.queue.spill(gone.level, gone.sequence, 1),
+                    self.queue.eviction(1).spill(gone.level, gone.sequence),
                     None,
                     "what is gone is not spilled"
                 );

@@ -858,7 +858,7 @@ impl World {
             .filter(|(_, p)| p.came > 0 || p.asked.is_some())
             .map(|(n, _)| id(*n))
             .collect();
-        let told: Vec<TxnId> = self.queue.transactions().collect();
+        let told: Vec<TxnId> = self.queue.transactions().undecided().collect();
         assert!(all.iter().all(|txn| told.contains(txn)));
         let prepared: Vec<TxnId> = self
             .parts
@@ -895,7 +895,7 @@ impl World {
             for (sequence, add) in (first..).zip(&mut part.adds).skip(*done) {
                 let level = add.head.level();
                 assert_eq!(
-                    self.queue.spill(level, sequence, add.buffer + 1),
+                    self.queue.eviction(add.buffer + 1).spill(level, sequence),
                     None,
                     "it is in another buffer"
                 );
@@ -903,7 +903,7 @@ impl World {
                     continue;
                 }
 
-                let spilled = self.queue.spill(level, sequence, add.buffer);
+                let spilled = self.queue.eviction(add.buffer).spill(level, sequence);
                 assert_eq!(
                     spilled.is_some(),
                     !add.stored,

@@ -175,7 +175,7 @@ impl Rig {
                 | Recovered::Lane(_)
                 | Recovered::Meta(_) => {}
                 Recovered::Page(page) => rig.lend(page.queue, |queue, turn, _| {
-                    queue.recover_joined_page(*page, 8, turn)
+                    queue.indexed_mut().recover_joined_page(*page, 8, turn)
                 }),
                 Recovered::Producer(told) => {
                     rig.handle(told.queue, Input::RecoveredProducer(told));
@@ -245,7 +245,7 @@ impl Rig {
     /// Begins a purge of all entries, with the token 1.
     pub(crate) fn purge(&mut self, id: QueueId) {
         self.lend(id, |queue, _, _| {
-            queue.remove_as(&Remover::BROKER).purge(1, u64::MAX)
+            queue.remove_as(&Remover::default()).purge(1, u64::MAX)
         });
     }
 

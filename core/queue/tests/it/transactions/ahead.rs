@@ -89,7 +89,7 @@ fn what_went_ahead_is_dropped_by_each_rollback_whatever_is_missing() {
     assert_eq!(
         (
             rig.side(txn(1)).ahead.len(),
-            rig.queue(Q).transactions().count()
+            rig.queue(Q).transactions().undecided().count()
         ),
         (1, 0),
         "they are dropped as they come"

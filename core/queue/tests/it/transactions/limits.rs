@@ -28,12 +28,18 @@ fn staged_messages_count_against_the_limits_until_they_are_undone() {
     rig.send_all(1);
     rig.stage(txn(1), &[1; 40], 4, true);
     assert_eq!(
-        (rig.queue(Q).full(), rig.queue(Q).refuses(80)),
+        (
+            rig.queue(Q).capacity().full(),
+            rig.queue(Q).capacity().refuses(80)
+        ),
         (None, Some(Limit::Bytes))
     );
     rig.stage(txn(1), &[1; 40], 4, false);
     assert_eq!(
-        (rig.queue(Q).full(), rig.queue(Q).refuses(1)),
+        (
+            rig.queue(Q).capacity().full(),
+            rig.queue(Q).capacity().refuses(1)
+        ),
         (Some(Limit::Messages), Some(Limit::Messages))
     );
 
@@ -48,7 +54,7 @@ fn staged_messages_count_against_the_limits_until_they_are_undone() {
 
     rig.roll_back(txn(1));
     assert_eq!(
-        (rig.queue(Q).full(), rig.queue(Q).share(1, 1)),
+        (rig.queue(Q).capacity().full(), rig.queue(Q).share(1, 1)),
         (None, Some(2))
     );
 
@@ -104,7 +110,7 @@ fn a_deletion_is_refused_while_something_is_in_doubt() {
     assert!(rig.queue(Q).in_doubt());
     assert_eq!(rig.queue(Q).prepared().collect::<Vec<_>>(), [txn(1)]);
     assert_eq!(
-        rig.queue(Q).transactions().collect::<Vec<_>>(),
+        rig.queue(Q).transactions().undecided().collect::<Vec<_>>(),
         [txn(1), txn(2)]
     );
     rig.decide(txn(1), false);

@@ -315,7 +315,10 @@ fn operators_see_what_a_transaction_does_here() {
     for fault in [Fault::None, Fault::Kill(0)] {
         let rig = prepared(fault);
         let queue = rig.queue(Q);
-        assert_eq!(queue.transactions().collect::<Vec<_>>(), [txn(1)]);
+        assert_eq!(
+            queue.transactions().undecided().collect::<Vec<_>>(),
+            [txn(1)]
+        );
 
         let told = |item: &PartItem| match item {
             PartItem::Add { head, length } => {
@@ -376,7 +379,7 @@ fn operations_are_dropped_when_a_rollback_was_ahead_of_them() {
     let file = rig.stage_large(id, 1 << 21, true);
     assert_eq!(rig.discarded, [file], "nobody wants its file");
     assert_eq!(rig.queue(Q).stats().staged, 0);
-    assert_eq!(rig.queue(Q).transactions().count(), 0);
+    assert_eq!(rig.queue(Q).transactions().undecided().count(), 0);
 
     // One that the rollback did not name, and the rollback of that one.
     rig.handle(Q, rollback(1));
@@ -393,7 +396,7 @@ fn operations_are_dropped_when_a_rollback_was_ahead_of_them() {
     rig.handle(Q, rollback(1));
     rig.flush();
     assert_eq!(rig.queue(Q).stats().removing, 0);
-    assert_eq!(rig.queue(Q).transactions().count(), 0);
+    assert_eq!(rig.queue(Q).transactions().undecided().count(), 0);
 }
 
 #[test]
@@ -417,7 +420,7 @@ fn more_operations_than_the_first_rollback_names_are_those_of_the_next() {
     assert_eq!(
         (
             rig.queue(Q).stats().staged,
-            rig.queue(Q).transactions().count()
+            rig.queue(Q).transactions().undecided().count()
         ),
         (0, 0)
     );
@@ -503,7 +506,7 @@ fn what_the_coordinator_refused_is_a_part_of_its_own_where_there_is_none() {
         (stats.ready + stats.acquired, stats.removing, stats.staged),
         (1, 0, 0)
     );
-    assert_eq!(rig.queue(Q).transactions().count(), 0);
+    assert_eq!(rig.queue(Q).transactions().undecided().count(), 0);
 
     // Nothing of it is there yet.
     assert!(
@@ -520,7 +523,7 @@ fn what_the_coordinator_refused_is_a_part_of_its_own_where_there_is_none() {
     assert_eq!(
         (
             rig.queue(Q).stats().staged,
-            rig.queue(Q).transactions().count()
+            rig.queue(Q).transactions().undecided().count()
         ),
         (0, 0)
     );

@@ -51,6 +51,7 @@ fn ended() -> Rig {
 fn annotations(rig: &Rig) -> [Option<&[u8]>; 2] {
     [2, 4].map(|sequence| {
         rig.queue(Q)
+            .entries()
             .overlay(4, sequence)
             .map(|overlay| &overlay.annotations[..])
     })

@@ -86,7 +86,7 @@ impl Slices {
         assert_eq!(left, ALL, "an input carries out nothing");
 
         let mut slices = 0;
-        self.queue.remove_as(&Remover::BROKER).purge(1, u64::MAX);
+        self.queue.remove_as(&Remover::default()).purge(1, u64::MAX);
         while left > 0 {
             assert!(self.dispatch(), "there is more to do");
             assert!(

@@ -54,7 +54,10 @@ fn a_commit_waits_for_what_was_sent_before_it() {
         [],
         "what is before it waits for its flush"
     );
-    assert!(!rig.queue(Q).quiet_for(consumer), "something is to come");
+    assert!(
+        !rig.queue(Q).activity().is_drained_for(consumer),
+        "something is to come"
+    );
     rig.flush();
     assert_eq!(numbers(&rig.take(consumer)), [0, 1]);
 }

@@ -413,7 +413,7 @@ impl Cursor {
         // The origin identifies the message on every node. If the message came from another node,
         // its route begins with the broker and the queue that it was published to.
         let origin = if let Some(queue) = queues.get(self.queue)
-            && let Some(origin) = queue.origin_of(key.sequence)
+            && let Some(origin) = queue.entries().origin_of(key.sequence)
             && let Ok(first_hop) = Wire::decode(&origin.route)
         {
             (first_hop, origin.sequence)
