@@ -14,7 +14,7 @@ wire_enum! {
         /// All that the sender wants over this session. It replaces the previous list.
         1 => Interests(interests: Vec<Interest>),
         /// For the forwarder of the named topic and this subscriber set.
-        2 => Advert { audience: SubscriberSet, advert: Advert },
+        2 => Advert { subscriber_set: SubscriberSet, advert: Advert },
         /// Between nodes of a cluster: the durable subscription whose definition has this hash was
         /// removed.
         3 => Unsubscribed { key: u64 },
@@ -96,7 +96,7 @@ wire_struct! {
         /// The name of a topic, or a pattern.
         pub topic: QueueName,
         /// Who subscribes.
-        pub audience: SubscriberSet,
+        pub subscriber_set: SubscriberSet,
         /// The selector, if any.
         pub selector: Option<String>,
         /// Whether messages must be kept for as long as the subscriber set is unreachable.

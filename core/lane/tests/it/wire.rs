@@ -178,7 +178,7 @@ fn version_1_is_written_and_read_unchanged() {
 fn version_4_is_written_and_read_unchanged() {
     let interest = Interest {
         topic: name(),
-        audience: SubscriberSet::Subscription { cluster: 1, key: 2 },
+        subscriber_set: SubscriberSet::Subscription { cluster: 1, key: 2 },
         selector: Some("x = 1".into()),
         durable: true,
         interrupted: false,

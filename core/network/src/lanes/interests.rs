@@ -490,9 +490,9 @@ impl Interests {
                     cluster_key: None,
                     durable: false,
                 };
-                let route = routes.entry(interest.audience).or_insert(new);
+                let route = routes.entry(interest.subscriber_set).or_insert(new);
 
-                if let SubscriberSet::Subscription { key, .. } = interest.audience
+                if let SubscriberSet::Subscription { key, .. } = interest.subscriber_set
                     && neighbor.is_node()
                     && interest.hops == 0
                 {
@@ -642,7 +642,7 @@ pub(super) fn is_in_own_cluster(cx: &Context, subscriber_set: SubscriberSet) -> 
 /// so belongs to another cluster.
 fn move_to_own_cluster(cx: &Context, interest: &mut Interest) {
     if interest.hops == 0
-        && let SubscriberSet::Subscription { cluster, .. } = &mut interest.audience
+        && let SubscriberSet::Subscription { cluster, .. } = &mut interest.subscriber_set
     {
         *cluster = own_cluster(cx).unwrap_or(*cluster);
     }
@@ -651,7 +651,7 @@ fn move_to_own_cluster(cx: &Context, interest: &mut Interest) {
 fn local_interest(cx: &Context, binding: &Binding) -> Interest {
     Interest {
         topic: binding.topic.as_name().clone(),
-        audience: subscriber_set_of(cx, binding),
+        subscriber_set: subscriber_set_of(cx, binding),
         selector: binding.selector_text().map(String::from),
         durable: binding.is_durable(),
         interrupted: false,
@@ -683,7 +683,7 @@ fn sort(interests: &mut Vec<Interest>) {
 fn subject(interest: &Interest) -> (&QueueName, SubscriberSet, &Option<String>, bool) {
     (
         &interest.topic,
-        interest.audience,
+        interest.subscriber_set,
         &interest.selector,
         interest.durable,
     )

@@ -534,7 +534,7 @@ impl Pairing {
         };
         let frame = match self.subscriber_set {
             Some(subscriber_set) => Frame::Topic(TopicFrame::Advert {
-                audience: subscriber_set,
+                subscriber_set,
                 advert,
             }),
             None => Frame::Advert(advert),

@@ -355,7 +355,7 @@ impl Lanes {
             }
 
             TopicFrame::Advert {
-                audience: subscriber_set,
+                subscriber_set,
                 advert,
             } => self.on_forwarder_advert(host, from, subscriber_set, advert),
             TopicFrame::Named(names) if from.is_cluster() => {
@@ -432,7 +432,7 @@ impl Lanes {
             self.shared.outlets.send_topic(
                 from.id,
                 TopicFrame::Advert {
-                    audience: subscriber_set,
+                    subscriber_set,
                     advert,
                 },
             );

@@ -379,7 +379,7 @@ impl Lanes {
         // Subscribers that another bridge leads to have got the messages that way.
         let has_other_route = interests
             .iter()
-            .map(|interest| interest.audience)
+            .map(|interest| interest.subscriber_set)
             .chain([whole_peer])
             .any(|subscriber_set| forwarders.find(topic, subscriber_set).is_some());
         let is_empty = host
