@@ -29,6 +29,10 @@ use packhorse_model::QueueId;
 
 /// The version in [`Hello`].
 pub const VERSION: u16 = 9;
+/// The oldest version that a peer may have. The handshake refuses any below it.
+pub const MIN_VERSION: u16 = 9;
+/// The first release that speaks [`MIN_VERSION`].
+pub const MIN_RELEASE: &str = "0.3.0";
 /// The first version with [`Frame::Probe`], [`Control::Attach`] and [`ClusterFrame::Lease`].
 pub const PACING_VERSION: u16 = 9;
 /// The first version whose catalog follows an ordered log.

@@ -523,7 +523,7 @@ impl Peers {
             if why.code == "forked-or-restored" && self.known.contains_key(&node) {
                 self.restored.insert(node);
             }
-            // Only a node of an existing cluster is refused for its release.
+            // A node that is refused for its release has not said whether it has a cluster.
             self.founding.has_met_cluster |= why.code == "node-outdated";
 
             self.report_connecting(cx);

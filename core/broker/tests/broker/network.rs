@@ -17,6 +17,7 @@ mod life_cycle;
 mod log;
 mod logins;
 mod matching;
+mod outdated;
 mod plain;
 mod policies;
 mod propagation;

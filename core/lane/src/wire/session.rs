@@ -27,7 +27,8 @@ wire_enum! {
         6 => Bridges(hashes: Vec<u64>),
         /// Between nodes of a cluster, from version 5 on.
         7 => Cluster(frame: Box<ClusterFrame>),
-        /// From a broker of version 6 that wants to join a cluster. It is refused.
+        /// Follows the `Hello` of a joining broker of version 6. It must decode, or that broker could
+        /// be refused for a malformed frame instead of its version.
         8 => Compare { after: u64 },
         /// Between nodes of a cluster, from version 7 on: which log the sender has, or a step of
         /// its admission. `docs/formats/node-life-cycle.md` describes the payload.

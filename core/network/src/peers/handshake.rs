@@ -8,8 +8,7 @@
 use super::connection::{Connection, Stage};
 use super::dials::DialKey;
 use super::records::KnownPeer;
-use super::{Peers, bridges, founding, hex, node_flags, removal};
-use packhorse_catalog::Mode;
+use super::{Peers, bridges, hex, node_flags, removal};
 use packhorse_engine::command::Stall;
 use packhorse_engine::context::Context;
 use packhorse_engine::io::Level;
@@ -19,7 +18,7 @@ use packhorse_engine::mail::{
 };
 use packhorse_engine::options::{Bridge, BridgeProtocol};
 use packhorse_lane::wire::{
-    CATALOG_VERSION, ClusterFrame, Control, Frame, Hello, LOG_VERSION, Terms, VERSION, Wire,
+    ClusterFrame, Control, Frame, Hello, MIN_RELEASE, MIN_VERSION, Terms, VERSION, Wire,
 };
 use packhorse_model::{BrokerId, Planted, Seed, planted};
 use packhorse_sasl::scram::hmac;
@@ -59,22 +58,18 @@ pub(super) fn removed() -> Stall {
     )
 }
 
-/// Refuses a node whose release cannot share this node's catalog.
+/// Refuses a node or bridge peer whose lane protocol is too old. Both brokers log the text, so it
+/// names both.
 fn check_version(cx: &Context, connection: &Connection) -> Result<(), Stall> {
-    let oldest = if cx.mode() == Mode::Upgrading {
-        CATALOG_VERSION
-    } else {
-        LOG_VERSION
-    };
-    if connection.version() >= oldest {
+    let version = connection.version();
+    if version >= MIN_VERSION {
         return Ok(());
     }
 
+    let peer = connection.node();
     let text = format!(
-        "node \"{}\" runs an older release with lane protocol {}, and node \"{}\" needs at least {oldest}; upgrade \
-         the older node",
-        connection.node(),
-        connection.version(),
+        "broker \"{peer}\" speaks lane protocol {version}, but broker \"{}\" requires at least {MIN_VERSION}; \
+         upgrade \"{peer}\" to {MIN_RELEASE} first, or stop all nodes and upgrade them together",
         cx.config.broker_name
     );
     Err(Stall::new("node-outdated", text))
@@ -244,7 +239,6 @@ impl Peers {
             Control::Joining(payload) if is_node && connection.hello.is_some() => {
                 self.on_join_frame(cx, session, &payload)
             }
-            Control::Compare { .. } if is_node => Err(founding::upgrade_in_progress()),
             Control::Ping => {
                 let pong = session.frame(&Frame::Control(Control::Pong));
                 cx.outbox.send(session.shard, pong);
@@ -302,6 +296,7 @@ impl Peers {
         {
             dial.broker = Some(hello.broker);
         }
+        check_version(cx, connection)?;
 
         // A peer that has dialed a bridge must show its token first.
         connection.stage = Stage::AwaitingToken;
@@ -411,7 +406,7 @@ impl Peers {
     /// Verifies the peer and welcomes it. Two nodes compare their logs first.
     fn welcome(&mut self, cx: &mut Context, session: SessionRef) -> Result<(), Stall> {
         let new = &self.connections[&session];
-        if !new.is_node() || new.version() < LOG_VERSION {
+        if !new.is_node() {
             return self.send_welcome(cx, session);
         }
 
@@ -457,7 +452,6 @@ impl Peers {
             if let Some(stall) = self.apart_stall(cx) {
                 return Err(stall);
             }
-            check_version(cx, connection)?;
             self.check_name(cx, connection)?;
             if removal::is_complete(cx, hello.broker) {
                 return Err(removed());

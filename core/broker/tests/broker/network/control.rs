@@ -52,17 +52,3 @@ fn the_session_carries_the_log_while_no_second_connection_can_be_opened() {
         assert!(exchange_without(mesh, sessions));
     });
 }
-
-#[test]
-fn an_older_node_gets_no_second_connection() {
-    cluster(|mesh| {
-        mesh.lane_version = Some(8);
-        mesh.cut(B);
-        mesh.pass(3_000);
-
-        let sessions = mesh.wire_count();
-        assert!(exchange(mesh));
-        mesh.pass(200);
-        assert!(!exchange_without(mesh, sessions + 1));
-    });
-}

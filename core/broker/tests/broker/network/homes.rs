@@ -8,7 +8,6 @@ mod in_transit;
 mod overflow;
 
 use super::fairness::clusters;
-use super::upgrade::{record, upgrade};
 use super::{A, B, C, fresh, send};
 use crate::coordinator;
 use crate::matching::{grouped, select, tagged};
@@ -17,7 +16,6 @@ use packhorse_amqp10::codec::{self, Discharge, ValueWriter};
 use packhorse_amqp10::message::Section;
 use packhorse_amqp10::transaction::Request;
 use packhorse_broker::{Command, NetworkCommand, Reply, SettingsCommand};
-use packhorse_catalog::Kind;
 use packhorse_model::{PolicyPatch, ShardId};
 use packhorse_store::{Batch, Meta, Op, Store};
 
@@ -662,22 +660,6 @@ fn a_crash_in_the_first_start_after_an_upgrade_loses_no_mark() {
             mesh[A].free_store();
         });
     }
-}
-
-#[test]
-fn the_home_keeps_equal_ids_from_an_older_node() {
-    meshes(2, |mesh| {
-        fill_with_equal_ids(mesh, None);
-        restart_with_marks(mesh, Some(&[0; 8]), None);
-
-        mesh.lane_version = Some(5);
-        let home = [record(Kind::Home, "q", 0, B, Some(&[B as u8 + 1; 16]))];
-        for node in [A, B] {
-            upgrade(mesh, node, &home);
-        }
-        assert_eq!(mesh.depths("q"), [0, 2]);
-        assert_eq!(mesh.consume(B, "q", 1_000), fresh([1, 2]));
-    });
 }
 
 #[test]

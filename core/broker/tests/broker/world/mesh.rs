@@ -30,8 +30,8 @@ pub(crate) struct Mesh {
     paused: Option<usize>,
     /// Nodes that cannot reach the log, although their sessions work.
     pub(crate) without_log: Vec<usize>,
-    /// The version that each `Hello` is changed to.
-    pub(crate) lane_version: Option<u8>,
+    /// A node whose `Hello` is changed to state version 8 of the lane protocol.
+    pub(crate) outdated: Option<usize>,
     /// A change to the bytes that pass between nodes.
     pub(crate) rewrite: Option<fn(&mut [u8])>,
     /// All bytes that have passed between nodes.
@@ -97,7 +97,7 @@ pub(crate) fn mesh(
         wires: vec![],
         isolated: vec![],
         separated: vec![],
-        lane_version: None,
+        outdated: None,
         rewrite: None,
         muted: vec![],
         frozen_wires: 0,
@@ -232,7 +232,7 @@ impl Mesh {
         }
 
         let mut bytes = std::mem::take(&mut self[from].pipes[output].from_broker);
-        if let Some(version) = self.lane_version {
+        if self.outdated == Some(from) {
             let hello = [
                 &[1, 1][..],
                 &packhorse_lane::wire::VERSION.to_be_bytes(),
@@ -243,7 +243,7 @@ impl Mesh {
                 .windows(hello.len())
                 .position(|window| window == hello)
             {
-                bytes[at + 3] = version;
+                bytes[at + 3] = 8;
             }
         }
 

@@ -359,13 +359,3 @@ fn two_clusters_of_one_name_refuse_each_other() {
         assert!(!mesh[D].exists("q"));
     });
 }
-
-#[test]
-fn a_cluster_with_a_log_refuses_an_older_node_by_name() {
-    meshes(2, |mesh| {
-        mesh.lane_version = Some(6);
-        form(mesh, &[A, B]);
-        assert!(mesh[A].logged("node \"b\" runs an older release"));
-        assert_eq!(mesh.cluster(A).peers.len(), 0);
-    });
-}
