@@ -7,7 +7,7 @@ use packhorse_catalog::{Key, LogPhase, Mark};
 use packhorse_engine::command::Alarm;
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{ClusterMail, REGISTRY, Service, ServiceEvent};
-use packhorse_lane::wire::{ClusterFrame, PACING_VERSION};
+use packhorse_lane::wire::ClusterFrame;
 use packhorse_model::{BrokerId, ShardId, SortedSet};
 use packhorse_network::peers::Peers;
 
@@ -128,9 +128,7 @@ impl LogDriver {
 /// renewed through the log.
 pub(super) fn send_lease_frames(cx: &mut Context, peers: &Peers, progress: &PeerProgress) {
     for (node, frame) in cx.log.take_lease_frames() {
-        let member = cx.members.others.get(&node);
-        let knows_frame = member.is_some_and(|member| member.version >= PACING_VERSION);
-        if knows_frame && let Some(session) = progress.session(node) {
+        if let Some(session) = progress.session(node) {
             send(cx, peers.log_path(session), ClusterFrame::Lease(frame));
         }
     }

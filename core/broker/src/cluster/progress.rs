@@ -5,7 +5,7 @@ use super::send;
 use packhorse_catalog::Mode;
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{Body, NodeSession, PeersMail, SessionRef};
-use packhorse_lane::wire::{ClusterFrame, LOG_VERSION, Progress};
+use packhorse_lane::wire::{ClusterFrame, Progress};
 use packhorse_model::{BrokerId, SortedMap, SortedSet};
 
 /// How long two nodes of one log wait for each other to catch up. Without a majority they cannot,
@@ -68,15 +68,13 @@ impl Peer {
 
 impl PeerProgress {
     pub(super) fn insert(&mut self, session: SessionRef, peer: NodeSession) {
-        if peer.version >= LOG_VERSION {
-            let peer = Peer {
-                node: peer.node,
-                sent: None,
-                received: None,
-                stage: Stage::Unrelated,
-            };
-            self.peers.insert(session, peer);
-        }
+        let peer = Peer {
+            node: peer.node,
+            sent: None,
+            received: None,
+            stage: Stage::Unrelated,
+        };
+        self.peers.insert(session, peer);
     }
 
     pub(super) fn remove(&mut self, session: SessionRef) {

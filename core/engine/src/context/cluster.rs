@@ -5,7 +5,7 @@ use crate::command::{LogMember, LogReport};
 use crate::error::{Error, ErrorKind};
 use crate::mail::{Call, Caller, ClusterMail, MAX_CALL_BYTES, REGISTRY, Service};
 use packhorse_catalog::{Mode, hex};
-use packhorse_lane::wire::LOG_VERSION;
+use packhorse_lane::wire::MIN_VERSION;
 use packhorse_model::BrokerId;
 
 impl Context {
@@ -81,7 +81,7 @@ impl Context {
         let is_upgrading = self.mode() == Mode::Upgrading;
         let members = self.members.others.iter();
         members
-            .filter(|(_, member)| !is_upgrading || member.version >= LOG_VERSION)
+            .filter(|(_, member)| !is_upgrading || member.version >= MIN_VERSION)
             .map(|(node, _)| *node)
             .collect()
     }

@@ -6,7 +6,7 @@ use crate::cluster::{framed, send};
 use packhorse_catalog::legacy::{OldCatalog, Page};
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{Body, Due, NodeSession, PeersMail, SessionRef};
-use packhorse_lane::wire::{ClusterFrame, LOG_VERSION};
+use packhorse_lane::wire::{ClusterFrame, MIN_VERSION};
 use packhorse_model::{BrokerId, SortedMap};
 use std::collections::VecDeque;
 
@@ -136,7 +136,7 @@ impl Replication {
     pub(super) fn has_upgraded(&self, node: BrokerId) -> bool {
         self.streams.values().any(|stream| {
             stream.peer.node == node
-                && stream.peer.version >= LOG_VERSION
+                && stream.peer.version >= MIN_VERSION
                 && stream.is_synchronized()
         })
     }
