@@ -1,9 +1,7 @@
-//! Decides whether stored content can go to a consumer or a peer as it is, and converts it whole if
-//! not.
+//! Decides whether stored content can go to a consumer as it is, and converts it whole if not.
 
 use crate::{Error, openwire};
 use bytes::Bytes;
-use packhorse_lane::wire::OPENWIRE_VERSION;
 use packhorse_model::{ContentFormat, Head};
 
 /// Returns whether AMQP 1.0 and STOMP consumers get the message only by way of [`to_amqp10`] or a
@@ -24,21 +22,5 @@ pub fn to_amqp10(head: &Head, content: &[u8]) -> Result<Option<Bytes>, Error> {
     match head.format {
         ContentFormat::Amqp10 => Ok(Some(Bytes::copy_from_slice(content))),
         ContentFormat::OpenWire => openwire::to_amqp10(content),
-    }
-}
-
-/// Returns why a peer that speaks this version of the lane protocol cannot store the message, if it
-/// cannot.
-#[inline]
-pub fn peer_refusal(head: &Head, lane_version: u16) -> Option<&'static str> {
-    match head.format {
-        ContentFormat::Amqp10 => None,
-        ContentFormat::OpenWire => {
-            if lane_version < OPENWIRE_VERSION {
-                Some("the other broker must be upgraded to store OpenWire messages")
-            } else {
-                None
-            }
-        }
     }
 }

@@ -42,7 +42,7 @@ pub mod view;
 
 /// The annotations in an overlay are stored as an AMQP 1.0 map.
 pub use amqp10::{FIELDS_BYTES, merge_annotations};
-pub use delivery::{is_standard, needs_conversion, peer_refusal, to_amqp10};
+pub use delivery::{is_standard, needs_conversion, to_amqp10};
 pub use derived::{generated_entry, generated_id, topic_annotation};
 pub use error::{Error, ErrorKind};
 pub use fields::{

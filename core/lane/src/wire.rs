@@ -33,19 +33,6 @@ pub const VERSION: u16 = 9;
 pub const MIN_VERSION: u16 = 9;
 /// The first release that speaks [`MIN_VERSION`].
 pub const MIN_RELEASE: &str = "0.3.0";
-/// The first version with [`Frame::Probe`], [`Control::Attach`] and [`ClusterFrame::Lease`].
-pub const PACING_VERSION: u16 = 9;
-/// The first version whose catalog follows an ordered log.
-/// Version 7 was not released, and cannot apply all entries.
-pub const LOG_VERSION: u16 = 8;
-/// The first version with [`ClusterFrame`].
-pub const CATALOG_VERSION: u16 = 5;
-/// The first version in which the nodes of a cluster tell each other their [`Standing`].
-pub const STANDING_VERSION: u16 = 4;
-/// The first version that carries messages in the OpenWire format.
-pub const OPENWIRE_VERSION: u16 = 3;
-/// The first version with [`Frame::Topic`].
-pub const TOPICS_VERSION: u16 = 2;
 
 /// The largest frame, without its length. It has room for a `Hello` with the most patterns.
 pub const MAX_FRAME_BYTES: usize = 8 << 20;
@@ -70,15 +57,15 @@ wire_enum! {
         6 => ToSource { source: QueueId, target: QueueId, body: ToSource },
         /// For the topics of the broker.
         7 => Topic(frame: TopicFrame),
-        /// From a queue to the one of the same name on another node, since [`CATALOG_VERSION`].
+        /// From a queue to the one of the same name on another node.
         8 => OrderStatus { source: QueueId, target: QueueId, report: OrderReport },
         /// From a queue's former home to the present one: duplicate ids with their ages in
         /// milliseconds, the oldest first.
         9 => DuplicateIds { target: QueueId, ids: Vec<([u8; 16], u64)> },
-        /// From a queue to the one of the same name on another node, since [`LOG_VERSION`]: how
-        /// many consumers want turns, and their priority in two's complement.
+        /// From a queue to the one of the same name on another node: how many consumers want
+        /// turns, and their priority in two's complement.
         10 => Consumers { source: QueueId, target: QueueId, count: u32, priority: u32 },
-        /// Asks for an `Echo` with the same fields at once, since [`PACING_VERSION`].
+        /// Asks for an `Echo` with the same fields at once.
         11 => Probe { shard: u16, offset: u64 },
         /// The sender has received this many bytes from one of the receiver's shards.
         12 => Echo { shard: u16, offset: u64 },

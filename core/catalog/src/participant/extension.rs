@@ -37,8 +37,9 @@ pub(super) struct Extender {
     /// When the next attempt may begin.
     due_ms: u64,
     is_working: bool,
-    /// The nodes that have sent a [`LeaseFrame`]. An older release that regains its lease would not
-    /// allow for the extensions that it has missed.
+    /// The nodes that have sent a [`LeaseFrame`]. A release before 0.3.0 that regains its lease
+    /// would not allow for the extensions that it has missed. The handshake does not rule it out,
+    /// because it can reach the log through a node of 0.3.0.
     capable: SortedSet<BrokerId>,
     outbox: Vec<(BrokerId, LeaseFrame)>,
 }

@@ -82,13 +82,6 @@ pub struct Session {
     pub principal: Principal,
     /// The peer speaks plain AMQP, so the front end moves the messages through ordinary links.
     pub plain: bool,
-    /// The peer's version of the lane protocol has topics.
-    pub carries_topics: bool,
-    /// The peer is a node of the cluster that reports its progress in joining ([`Standing`]) and
-    /// answers `Sync` frames.
-    pub reports_standing: bool,
-    /// The version of the lane protocol that the peer speaks, or 0 if it speaks none.
-    pub lane_version: u16,
     /// The remote end of the socket.
     pub address: String,
 }

@@ -213,8 +213,8 @@ impl<'a, T: Wire<'a>> Wire<'a> for Box<T> {
     }
 }
 
-/// Fields that an older version neither writes nor reads. They must come last in their input, and
-/// are omitted if they have their default.
+/// Fields that are omitted if they have their default, and so can be added to an existing format.
+/// They must come last in their input.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Trailing<T>(pub T);
 

@@ -22,19 +22,18 @@ wire_enum! {
         4 => Ping,
         /// Answers a `Ping`.
         5 => Pong,
-        /// Between nodes of a cluster, from version 4 on: a hash for each static bridge that the
-        /// sender pushes over.
+        /// Between nodes of a cluster: a hash for each static bridge that the sender pushes over.
         6 => Bridges(hashes: Vec<u64>),
-        /// Between nodes of a cluster, from version 5 on.
+        /// Between nodes of a cluster.
         7 => Cluster(frame: Box<ClusterFrame>),
         /// Follows the `Hello` of a joining broker of version 6. It must decode, or that broker could
         /// be refused for a malformed frame instead of its version.
         8 => Compare { after: u64 },
-        /// Between nodes of a cluster, from version 7 on: which log the sender has, or a step of
-        /// its admission. `docs/formats/node-life-cycle.md` describes the payload.
+        /// Between nodes of a cluster: which log the sender has, or a step of its admission.
+        /// `docs/formats/node-life-cycle.md` describes the payload.
         11 => Joining(payload: Bytes),
-        /// Between nodes of a cluster, from version 9 on, in place of `Hello`: this connection
-        /// carries the log's messages for the session with the same dialer and [`Hello::serial`].
+        /// Between nodes of a cluster, in place of `Hello`: this connection carries the log's
+        /// messages for the session with the same dialer and [`Hello::serial`].
         12 => Attach { incarnation: u64, serial: u64 },
     }
 }

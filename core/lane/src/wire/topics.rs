@@ -1,4 +1,4 @@
-//! The frames that carry topics, from version 2 on.
+//! The frames that carry topics.
 
 use super::Advert;
 use crate::{wire_enum, wire_struct};
@@ -23,23 +23,20 @@ wire_enum! {
         /// Between nodes of a cluster: the sender's durable and shared subscriptions. It replaces
         /// the previous list.
         5 => Named(subscriptions: Vec<NamedSubscription>),
-        /// Between nodes of a cluster, from version 4 on. The first one follows the sender's first
-        /// lists.
+        /// Between nodes of a cluster. The first one follows the sender's first lists.
         6 => Standing(standing: Standing),
-        /// Between nodes of a cluster, from version 4 on: the durable interests that the sender
-        /// knows of a third node.
+        /// Between nodes of a cluster: the durable interests that the sender knows of a third node.
         7 => Gossip { node: BrokerId, interests: Vec<Interest> },
-        /// Between nodes of a cluster, from version 4 on: the sender's queues of virtual topics.
+        /// Between nodes of a cluster: the sender's queues of virtual topics.
         8 => VirtualQueues(names: Vec<QueueName>),
-        /// Between nodes of a cluster, from version 4 on: asks for `Synced` once the earlier frames
-        /// are applied and stored. With `relay`, the receiver's other peers must have stored what
-        /// it passes on to them.
+        /// Between nodes of a cluster: asks for `Synced` once the earlier frames are applied and
+        /// stored. With `relay`, the receiver's other peers must have stored what it passes on to
+        /// them.
         9 => Sync { relay: bool },
         /// Answers the `Sync` with the same flag.
         10 => Synced { relay: bool },
-        /// Between nodes of a cluster, from version 8 on: the broker that a bridge leads to. It
-        /// precedes that broker's interests. `address` is empty unless a configuration file defines
-        /// the bridge.
+        /// Between nodes of a cluster: the broker that a bridge leads to. It precedes that broker's
+        /// interests. `address` is empty unless a configuration file defines the bridge.
         11 => BridgePeer { bridge: QueueName, address: String, peer: BrokerId },
     }
 }

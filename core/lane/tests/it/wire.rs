@@ -321,7 +321,7 @@ fn appended_fields_are_ignored_and_a_huge_frame_is_refused_by_its_length() {
 }
 
 #[test]
-fn the_awaited_limit_follows_the_fields_that_version_8_reads() {
+fn the_awaited_limit_comes_last_and_is_omitted_if_zero() {
     let credit = Credit {
         awaited_limit: Trailing(7),
         ..Credit::default()

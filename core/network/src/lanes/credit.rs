@@ -9,7 +9,7 @@ use super::restrictions::{Flow, Intake};
 use super::sending::removes_backlog;
 use packhorse_engine::queues::{POLL_WAIT_MS, capacity_for_peers};
 use packhorse_lane::Tag;
-use packhorse_lane::wire::{CATALOG_VERSION, LaneRefusal, Shortage};
+use packhorse_lane::wire::{LaneRefusal, Shortage};
 use packhorse_model::{OnFull, QueueName, sort_by};
 use packhorse_queue::Queue;
 
@@ -426,7 +426,7 @@ fn grantees<'a>(incoming: &[Incoming], pairings: &'a [Pairing], queue: &Queue) -
 /// the peer gets no credit.
 fn has_definitions_of(env: &Env<'_>, pairing: &Pairing) -> bool {
     let session = &pairing.session;
-    if !session.is_cluster() || session.lane_version < CATALOG_VERSION {
+    if !session.is_cluster() {
         return true;
     }
 

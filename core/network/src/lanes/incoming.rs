@@ -23,9 +23,6 @@ use packhorse_queue::{Arrival, Arrived, Enqueue, Queue};
 use packhorse_store::{LaneOp, RecoveredLane, Ticket};
 use std::collections::VecDeque;
 
-/// The first lane version whose sources exempt messages from the home's duplicate check.
-const EXEMPTIONS_VERSION: u16 = 6;
-
 #[derive(Debug)]
 pub(super) struct Incoming {
     pub(super) id: LaneId,
@@ -738,9 +735,7 @@ fn is_new(transfer: &Transfer<'_>) -> bool {
         && Route::decode(transfer.route).is_ok_and(|route| route.transfers() == 1)
 }
 
-/// Returns whether the duplicate ids of this peer's messages are checked. An older node does not
-/// say which ids different messages may share, so checking them could lose a message.
+/// Returns whether the duplicate ids of this peer's messages are checked.
 fn drops_duplicates(via: &Pairing) -> bool {
     via.restrictions.intake == Intake::Deduplicated
-        && via.session.lane_version >= EXEMPTIONS_VERSION
 }

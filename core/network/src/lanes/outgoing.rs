@@ -157,7 +157,7 @@ impl Outgoing {
     }
 
     /// Returns how many more messages the target's consumers wait for, even if the lane has no
-    /// credit for them yet. A node of an older version reports none.
+    /// credit for them yet.
     pub(super) fn awaited(&self) -> u64 {
         let limit = self
             .current_credit()

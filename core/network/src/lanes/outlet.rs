@@ -8,7 +8,7 @@ use super::pacer::Pacer;
 use super::visit_schedule::UniqueFifo;
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{Body, PeerEvent, PeersMail, REGISTRY, Session, SessionRef};
-use packhorse_lane::wire::{Frame, LaneRefusal, PACING_VERSION, ToSource, TopicFrame};
+use packhorse_lane::wire::{Frame, LaneRefusal, ToSource, TopicFrame};
 use packhorse_model::{BrokerId, Planted, QueueId, SortedMap, SortedSet, planted};
 use packhorse_store::Ticket;
 use std::collections::VecDeque;
@@ -37,7 +37,7 @@ pub(super) struct Outlet {
     held_until: Ticket,
     pub(super) has_transfers: bool,
     pub(super) in_flight_bytes: u64,
-    /// `None` if the peer answers no probes.
+    /// `None` for a plain AMQP peer, which answers no probes.
     pacer: Option<Pacer>,
     held: VecDeque<Held>,
     held_bytes: u64,
@@ -183,7 +183,7 @@ pub(super) struct Outlets(SortedMap<SessionRef, Outlet>);
 impl Outlets {
     pub(super) fn insert(&mut self, session: Arc<Session>) {
         let outlet = Outlet {
-            pacer: (session.lane_version >= PACING_VERSION).then(Pacer::new),
+            pacer: (!session.plain).then(Pacer::new),
             held: VecDeque::new(),
             held_bytes: 0,
             paced: UniqueFifo::default(),

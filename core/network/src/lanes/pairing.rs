@@ -21,9 +21,7 @@ use packhorse_access::Right;
 use packhorse_content as content;
 use packhorse_engine::mail::{Principal, Session};
 use packhorse_lane::Tag;
-use packhorse_lane::wire::{
-    Advert, CATALOG_VERSION, Frame, LOG_VERSION, LaneRefusal, QueueState, SubscriberSet, TopicFrame,
-};
+use packhorse_lane::wire::{Advert, Frame, LaneRefusal, QueueState, SubscriberSet, TopicFrame};
 use packhorse_model::{Head, QueueId, QueueKind, QueueName};
 use std::sync::Arc;
 
@@ -184,7 +182,7 @@ impl Pairing {
 
     /// Looks up the local queue's generation. The peer gets a new advert if that has changed.
     pub(super) fn update_generation(&mut self, env: &Env<'_>) {
-        if !self.session.is_cluster() || self.session.lane_version < LOG_VERSION {
+        if !self.session.is_cluster() {
             return;
         }
 
@@ -224,9 +222,9 @@ impl Pairing {
         self.session.is_pushed(self.evacuates)
     }
 
-    /// Returns whether the peer is a node of the cluster whose version has a catalog.
+    /// Returns whether the peer is a node of the cluster.
     pub(super) fn is_node(&self) -> bool {
-        self.session.is_cluster() && self.session.lane_version >= CATALOG_VERSION
+        self.session.is_cluster()
     }
 
     /// Returns whether this peer's demand is passed on to `upstream`.

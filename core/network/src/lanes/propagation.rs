@@ -100,7 +100,7 @@ impl<T> Waiters<T> {
             .sessions
             .get(&node.id)
             .map_or(0, |progress| progress.answered);
-        node.reports_standing && waiter.except != Some(node.id) && answered < waiter.number
+        node.is_cluster() && waiter.except != Some(node.id) && answered < waiter.number
     }
 
     /// Sends `Sync` to each node whose answer is needed, unless an earlier one is unanswered.

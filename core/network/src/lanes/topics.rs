@@ -29,9 +29,6 @@ pub(super) const SUBSCRIPTION_ADVERT: u8 = 1;
 /// interests.
 const INTERESTS_PER_MS: usize = 100;
 
-/// The first version of the lane protocol with [`TopicFrame::BridgePeer`].
-const BRIDGE_PEER_VERSION: u16 = 8;
-
 #[derive(Debug, Default)]
 pub(super) struct TopicExchange {
     pub(super) interests: Interests,
@@ -93,7 +90,7 @@ impl Env<'_> {
 
         match self.id.kind() {
             QueueKind::Queue => Some(session.clone()),
-            _ if !session.carries_topics => None,
+            _ if session.plain => None,
             QueueKind::Forwarder => Some(self.shared.forwarders.get(self.id)?.view_of(session)),
             _ if session.is_cluster() && self.queues.topics().may_pair(self.id, session.peer()) => {
                 Some(session.clone())
@@ -231,7 +228,7 @@ impl Lanes {
             .peer_frames(cx, topics.interests.neighbors());
 
         let outlets = &mut self.shared.outlets;
-        let sessions = outlets.sessions().filter(|session| session.carries_topics);
+        let sessions = outlets.sessions().filter(|session| !session.plain);
         let sessions: Vec<_> = sessions.cloned().collect();
         for session in sessions {
             // The lists omit the subscriptions that are in the catalog. A node must therefore keep
@@ -253,8 +250,7 @@ impl Lanes {
             }
             work += wanted.len().max(queues.topics().bindings().count());
 
-            let takes_peers = session.is_cluster() && session.lane_version >= BRIDGE_PEER_VERSION;
-            if takes_peers && sent.bridge_peers != bridge_peers {
+            if session.is_cluster() && sent.bridge_peers != bridge_peers {
                 sent.bridge_peers.clone_from(&bridge_peers);
                 // The receiver acts on these frames with the next list, even an unchanged one.
                 sent.interests = None;
@@ -273,7 +269,7 @@ impl Lanes {
                 outlets.send_topic(session.id, TopicFrame::Interests(wanted));
             }
 
-            if session.reports_standing {
+            if session.is_cluster() {
                 topics.gossip.send(outlets, &session, &topics.interests);
                 if sent.standing != Some(topics.standing) {
                     sent.standing = Some(topics.standing);

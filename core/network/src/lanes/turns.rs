@@ -8,7 +8,7 @@ use super::pairing::Pairing;
 use super::queue_lanes::QueueLanes;
 use super::restrictions::Flow;
 use packhorse_engine::options::Cluster;
-use packhorse_lane::wire::{Frame, LOG_VERSION};
+use packhorse_lane::wire::Frame;
 use packhorse_model::QueueId;
 use packhorse_queue::{Contenders, LocalTurns};
 
@@ -181,8 +181,7 @@ impl Pairing {
             Some((queue, sent)) if queue == target => sent,
             _ => Contenders::default(),
         };
-        let understands = self.is_node() && self.session.lane_version >= LOG_VERSION;
-        if contenders == known || !understands || !self.remote_exists {
+        if contenders == known || !self.is_node() || !self.remote_exists {
             return;
         }
 

@@ -4,9 +4,7 @@ use super::admission::ReceivedApplication;
 use super::dials::DialKey;
 use super::frames::LogSummary;
 use packhorse_engine::mail::{Label, Opened, Session};
-use packhorse_lane::wire::{
-    Hello, LOG_VERSION, Member, STANDING_VERSION, Standing, TOPICS_VERSION, Terms,
-};
+use packhorse_lane::wire::{Hello, Member, Standing, Terms};
 use packhorse_model::BrokerId;
 use std::sync::Arc;
 
@@ -95,13 +93,13 @@ impl Connection {
         self.hello.as_ref().map_or(0, |hello| hello.version)
     }
 
-    /// Returns whether the peer is a verified node whose release has a log.
+    /// Returns whether the peer is a verified node.
     pub(super) fn takes_summaries(&self) -> bool {
         let is_verified = matches!(
             self.stage,
             Stage::Comparing | Stage::Welcomed(_) | Stage::AwaitingReady | Stage::Up
         );
-        is_verified && self.is_node() && self.version() >= LOG_VERSION
+        is_verified && self.is_node()
     }
 
     /// Returns whether the peer is a node that has yet to say which log it has.
@@ -215,16 +213,12 @@ impl Connection {
             is_local,
         });
 
-        let lane_version = self.version();
         Arc::new(Session {
             id: self.opened.session,
             label,
             terms,
             principal: self.opened.principal.clone(),
             plain: self.opened.plain.is_some(),
-            reports_standing: self.is_node() && lane_version >= STANDING_VERSION,
-            lane_version,
-            carries_topics: lane_version >= TOPICS_VERSION,
             address: self.opened.address.to_string(),
         })
     }

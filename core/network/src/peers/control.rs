@@ -11,7 +11,7 @@ use packhorse_engine::command::Stall;
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{ClusterMail, DialPlan, Opened, PeerEvent, SessionRef};
 use packhorse_engine::options::HostPort;
-use packhorse_lane::wire::{Control, Frame, PACING_VERSION};
+use packhorse_lane::wire::{Control, Frame};
 use packhorse_model::SortedMap;
 use std::sync::Arc;
 
@@ -81,7 +81,7 @@ impl ControlConnections {
         let Some(DialKey::Node(address)) = &session.dial else {
             return false;
         };
-        if session.version() < PACING_VERSION || self.wanted.contains_key(address) {
+        if self.wanted.contains_key(address) {
             return false;
         }
 

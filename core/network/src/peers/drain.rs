@@ -7,7 +7,7 @@ use packhorse_catalog::stable_hash;
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{Body, LanesMail, Survey};
 use packhorse_engine::options::{Bridge, BridgeDirection, BridgeMode};
-use packhorse_lane::wire::{Control, Frame, STANDING_VERSION, Wire};
+use packhorse_lane::wire::{Control, Frame, Wire};
 use std::sync::Arc;
 
 /// Hashes a bridge's address and patterns. Bridges with the same hash take the same queues to the
@@ -56,12 +56,7 @@ impl Peers {
             .values_mut()
             .filter(|connection| connection.stage == Stage::Up && connection.is_node())
         {
-            if node.sent_bridges != hashes
-                && node
-                    .hello
-                    .as_ref()
-                    .is_some_and(|hello| hello.version >= STANDING_VERSION)
-            {
+            if node.sent_bridges != hashes {
                 hashes.clone_into(&mut node.sent_bridges);
                 let session = node.opened.session;
                 cx.outbox.send(

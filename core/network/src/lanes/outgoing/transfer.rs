@@ -7,7 +7,6 @@ use crate::lanes::selection::{Local, Rules};
 use crate::lanes::transit::relative;
 use crate::lanes::{Env, INLINE_BYTES, STREAM_WINDOW_BYTES, oversize};
 use bytes::Bytes;
-use packhorse_content::peer_refusal;
 use packhorse_lane::wire::{ToTarget, Transfer, Wire};
 use packhorse_lane::{Phase, Route};
 use packhorse_model::{Content, LargeId, Origin, Sequence};
@@ -117,7 +116,6 @@ impl Outgoing {
         let Some(outlet) = env.shared.outlets.get_mut(session) else {
             return 0;
         };
-        let lane_version = outlet.session.lane_version;
         let bytes: u64 = batch
             .iter()
             .map(|message| FRAME_BYTES + message.content.length().min(STREAM_WINDOW_BYTES))
@@ -127,7 +125,7 @@ impl Outgoing {
         outlet.has_transfers = true;
 
         self.record_batch(env, rules, count, bytes);
-        self.send_batch(env, rules, batch, lane_version);
+        self.send_batch(env, rules, batch);
         count
     }
 
@@ -147,13 +145,7 @@ impl Outgoing {
 
     /// Encodes the messages of a batch, and takes back those that the peer cannot accept. Stops
     /// after a message that must be streamed.
-    fn send_batch(
-        &mut self,
-        env: &mut Env<'_>,
-        rules: &Rules,
-        batch: Vec<Departed>,
-        lane_version: u16,
-    ) {
+    fn send_batch(&mut self, env: &mut Env<'_>, rules: &Rules, batch: Vec<Departed>) {
         // Consecutive messages usually have the same route, so it is extended only when it changes.
         let mut route_before = None;
         let mut route = Vec::new();
@@ -180,8 +172,6 @@ impl Outgoing {
                     "too large: the message has {bytes} bytes, and the bridge's destination takes {max}"
                 );
                 self.skip(env, message.number, &why);
-            } else if let Some(why) = peer_refusal(&message.head, lane_version) {
-                self.skip(env, message.number, why);
             } else {
                 self.send_message(env, rules, message, &route);
             }
