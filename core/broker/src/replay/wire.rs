@@ -56,7 +56,7 @@ wire_struct! {
 }
 
 wire_struct! {
-    /// Further conditions of a [`Selection`]. A node of version 0.2 ignores them.
+    /// Further conditions of a [`Selection`].
     #[derive(Default)]
     pub(super) struct Narrowing {
         /// Only these messages, unless it is empty. In ascending order.

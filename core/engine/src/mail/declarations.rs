@@ -138,8 +138,7 @@ wire_struct! {
         pub unacknowledged: u64,
         /// A prepared transaction has work in the queue, so the queue cannot be deleted.
         pub is_in_doubt: bool,
-        /// In one node's count, the sequence number that its next message gets. An older release
-        /// sends none.
+        /// In one node's count, the sequence number that its next message gets.
         pub next_sequence: Option<u64>,
         /// In one node's count, its monotonic time in milliseconds.
         pub clock_ms: u64,
@@ -149,16 +148,6 @@ wire_struct! {
 }
 
 impl QueueCounts {
-    /// Decodes a node's response. An older release omits the fields from `unacknowledged` on, so the
-    /// payload is padded with zero values for them.
-    pub fn from_response(payload: &[u8]) -> Option<QueueCounts> {
-        use packhorse_lane::wire::Wire;
-
-        let padding = ((0_u64, false), (None::<u64>, (0_u64, false))).encode();
-        let padded = [payload, &padding].concat();
-        QueueCounts::get(&mut &padded[..]).ok()
-    }
-
     /// Returns the count of a node that lacks the queue.
     pub fn absent() -> QueueCounts {
         QueueCounts {
@@ -218,27 +207,6 @@ mod tests {
     use super::*;
     use packhorse_catalog::{ExchangeKind, HashInput};
     use packhorse_lane::wire::Wire;
-
-    #[test]
-    fn the_response_of_an_older_node_counts_no_message_as_unacknowledged() {
-        let counts = QueueCounts {
-            depth: 3,
-            unacknowledged: 2,
-            ..QueueCounts::default()
-        };
-        let response = counts.encode();
-        let newer_fields = ((0_u64, false), (None::<u64>, (0_u64, false))).encode();
-        let older_response = &response[..response.len() - newer_fields.len()];
-
-        assert_eq!(QueueCounts::from_response(&response), Some(counts));
-        assert_eq!(
-            QueueCounts::from_response(older_response),
-            Some(QueueCounts {
-                unacknowledged: 0,
-                ..counts
-            })
-        );
-    }
 
     #[test]
     fn the_first_stored_formats_still_open() {

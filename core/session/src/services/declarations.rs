@@ -570,11 +570,10 @@ impl Declarations {
 
     /// Counts, purges or deletes this node's part of a queue for the calling node.
     fn on_call(&mut self, broker: &mut Broker<'_>, caller: Caller, mut payload: &[u8]) {
-        let Ok((name, call)) = <(QueueName, Call)>::get(&mut payload) else {
+        let Ok(((name, call), generation)) = <((QueueName, Call), Option<u64>)>::get(&mut payload)
+        else {
             return broker.cx.respond(caller, Vec::new());
         };
-        // An older release names no generation.
-        let generation = Option::<u64>::get(&mut payload).unwrap_or(None);
 
         let Some(queue) = find(broker, &name) else {
             return broker.cx.respond(caller, QueueCounts::absent().encode());
@@ -589,14 +588,8 @@ impl Declarations {
             return broker.cx.respond(caller, QueueCounts::default().encode());
         }
 
-        // Only an older release sends another node a purge that names no messages. It may have
-        // answered its client long ago, and nothing tells which messages have arrived since.
+        // Another node's call can arrive late, so its purge must name the messages.
         if call == Call::Purge && caller.node != broker.env().id {
-            broker.cx.outbox.warn(format!(
-                "refused to purge queue {:?} for a node with an older release; \
-                 send the purge to an upgraded node",
-                name.as_str()
-            ));
             return broker.cx.respond(caller, Vec::new());
         }
 
@@ -642,7 +635,7 @@ impl Declarations {
                 name: address,
                 by: None,
             },
-            // The caller runs a release without a log. Its deletion arrives with its catalog.
+            // In a cluster, only the log deletes a queue.
             Call::Delete { .. } if is_clustered(broker) => {
                 return broker.cx.respond(caller, counts.encode());
             }

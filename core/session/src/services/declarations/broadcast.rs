@@ -61,7 +61,7 @@ struct QueueCall {
 #[derive(Debug)]
 enum QueueAnswer {
     Counts(QueueCounts),
-    /// An older release also refuses a call that it does not know.
+    /// The call has failed, or the node could not decode it.
     Refused,
 }
 
@@ -89,7 +89,7 @@ impl gather::Call for QueueCall {
         if payload.is_empty() {
             return Some(QueueAnswer::Refused);
         }
-        QueueCounts::from_response(payload).map(QueueAnswer::Counts)
+        QueueCounts::decode(payload).ok().map(QueueAnswer::Counts)
     }
 }
 
@@ -136,13 +136,6 @@ impl Broadcast {
     /// Returns whether a node has refused to purge or delete its part.
     pub(super) fn is_refused(&self) -> bool {
         self.call.is_change() && self.coordinator.decide() != Decision::Proceed
-    }
-
-    /// Returns a node of an older release that has counted messages. It cannot limit a purge to those.
-    pub(super) fn unpurgeable_node(&self) -> Option<BrokerId> {
-        let mut parts = self.coordinator.parts();
-        let part = parts.find(|(_, counts)| counts.next_sequence.is_none() && counts.messages > 0);
-        part.map(|(node, _)| *node)
     }
 
     /// Sends a call to every node, including this one. The responses add to the earlier counts.
@@ -233,7 +226,7 @@ impl Broadcast {
                     NodeResult::Done(counts)
                 }
                 QueueAnswer::Refused if self.call.is_change() => NodeResult::Failed,
-                // Only an older release refuses a count, and it may have consumers.
+                // A node that has not counted may have consumers.
                 QueueAnswer::Refused => NodeResult::Silent,
             };
             self.coordinator.record(node, result);

@@ -148,9 +148,7 @@ impl Admissions {
 
         let is_taken = self.has_exclusive(queue) || is_claimed_elsewhere(cx, name);
         if is_taken || !Admissions::lacks_claim(broker, request, pending_consumer, proposed) {
-            // An older release does not know `CountRivals`.
-            let counts_rivals = pending_consumer.is_exclusive && cx.mode() != Mode::Upgrading;
-            return Ok(call(if counts_rivals {
+            return Ok(call(if pending_consumer.is_exclusive {
                 Call::CountRivals
             } else {
                 Call::Count

@@ -243,7 +243,7 @@ impl Task {
                 .check_not_exclusive(broker)
                 .map(|()| Step::Begin),
             Call::Count | Call::CountUsers | Call::CountRivals => match self.request.action {
-                QueueAction::Purge => self.purge_counted(broker),
+                QueueAction::Purge => Ok(call(Call::Purge)),
                 QueueAction::Record(state) => self.record_counted(broker, state),
                 QueueAction::Delete { .. } | QueueAction::Collect | QueueAction::Expire => self
                     .removal
@@ -309,20 +309,6 @@ impl Task {
             "in use, or part of a prepared transaction"
         };
         Err(self.request.error(ErrorKind::Invalid, why))
-    }
-
-    fn purge_counted(&self, broker: &Broker<'_>) -> Result<Step, Error> {
-        let Some(node) = self.broadcast.unpurgeable_node() else {
-            return Ok(call(Call::Purge));
-        };
-
-        let member = broker.cx.members.others.get(&node);
-        let name = member.map_or("", |member| &member.name);
-        let why = format!(
-            "has messages on node {name:?}, whose older release could also purge later ones; \
-             upgrade that node, or run `packhorse queue purge` on it first"
-        );
-        Err(self.request.error(ErrorKind::Invalid, &why))
     }
 
     fn admit(

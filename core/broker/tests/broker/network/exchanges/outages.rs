@@ -4,8 +4,6 @@ use super::{A, B, C, Client, cluster, heal, isolate, run};
 use crate::forwarding::rule;
 use crate::world::{Mesh, Msg};
 use packhorse_broker::{RefusalKind, Reply};
-use packhorse_engine::mail::QueueCounts;
-use packhorse_lane::wire::Wire;
 
 fn end_grace_with_leases(mesh: &mut Mesh) {
     for node in [A, B, C] {
@@ -144,46 +142,20 @@ fn replace(bytes: &mut [u8], old: &[u8], new: &[u8]) {
     }
 }
 
-/// Removes the sequence number from the count of a node with one message.
-fn count_as_an_older_release(bytes: &mut [u8]) {
-    let count = QueueCounts {
-        messages: 1,
-        depth: 1,
-        is_recent: true,
-        ..QueueCounts::default()
-    };
-    let older = count.encode();
-    let common_bytes = older.len() - (None::<u64>, (0_u64, false)).encode().len();
-    replace(bytes, &older[..common_bytes], &older[..=common_bytes]);
-}
-
 /// Turns the verb 7 of a call about the queue `purged` into the verb 1.
-fn purge_as_an_older_release(bytes: &mut [u8]) {
+fn purge_without_count(bytes: &mut [u8]) {
     replace(bytes, b"purged\x07", b"purged\x01");
 }
 
 #[test]
-fn a_purge_removes_nothing_while_a_node_of_an_older_release_has_messages() {
-    cluster(|mesh| {
-        run(mesh, A, "queue q; send - q x; send - q y", "");
-        run(mesh, C, "send - q z", "");
-
-        mesh.rewrite = Some(count_as_an_older_release);
-        run(mesh, A, "purge q", "406");
-        assert_eq!(mesh.depths("q"), [2, 0, 1]);
-    });
-}
-
-#[test]
-fn a_node_refuses_the_purge_of_an_older_release() {
+fn a_node_refuses_the_uncounted_purge_of_another() {
     cluster(|mesh| {
         run(mesh, A, "queue purged", "");
         run(mesh, C, "send - purged x", "");
 
-        mesh.rewrite = Some(purge_as_an_older_release);
+        mesh.rewrite = Some(purge_without_count);
         run(mesh, A, "purge purged", "406");
         assert_eq!(mesh.depths("purged"), [0, 0, 1]);
-        assert!(mesh[C].logged("send the purge to an upgraded node"));
     });
 }
 
