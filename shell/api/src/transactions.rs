@@ -231,7 +231,3 @@ merge_rules!(TransactionStats {
 
 responses!(TransactionPage, Shown, Decided);
 pages!(TransactionPage.transactions: Transaction);
-
-/// See [`TransactionStats`].
-#[deprecated(note = "use `TransactionStats`")]
-pub type Figures = TransactionStats;
