@@ -71,19 +71,9 @@ pub struct Server {
 }
 
 impl Server {
-    /// Starts the thread that serves on `listener`.
+    /// Starts the thread that serves HTTP on `listener`, and HTTPS on the optional second listener.
+    /// The limits cover both together.
     pub fn start(
-        listener: std::net::TcpListener,
-        gateway: Arc<Gateway>,
-        node: Arc<Node>,
-        limits: HttpLimits,
-    ) -> io::Result<Server> {
-        Server::start_with_https(listener, None, gateway, node, limits)
-    }
-
-    /// Like [`Server::start`], with an optional second listener for HTTPS. The limits cover both
-    /// together.
-    pub fn start_with_https(
         listener: std::net::TcpListener,
         https: Option<(std::net::TcpListener, SharedServerTls)>,
         gateway: Arc<Gateway>,

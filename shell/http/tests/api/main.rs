@@ -127,7 +127,7 @@ fn start(limits: HttpLimits) -> Broker {
     cell.set(Arc::clone(&gateway)).ok().unwrap();
     node.enter(Phase::Ready);
 
-    let server = Server::start(listener, gateway, Arc::clone(&node), limits).unwrap();
+    let server = Server::start(listener, None, gateway, Arc::clone(&node), limits).unwrap();
     Broker {
         server,
         node,

@@ -28,6 +28,7 @@ impl SteppedShard {
         let address = listener.local_addr().unwrap();
         let server = Server::start(
             listener,
+            None,
             Arc::clone(&gateway),
             Arc::clone(&node),
             HttpLimits::default(),
