@@ -409,7 +409,7 @@ fn start_http(
         connections,
         ..HttpLimits::default()
     };
-    Server::start_with_https(http, https, Arc::clone(gateway), Arc::clone(node), limits)
+    Server::start(http, https, Arc::clone(gateway), Arc::clone(node), limits)
         .map_err(|error| ExitReason::system("start HTTP", &error))
 }
 

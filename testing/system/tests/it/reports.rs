@@ -26,7 +26,7 @@ fn api(shard: impl Fn(Command) -> Reply + Send + Sync + 'static) -> (Server, Str
     let node = Arc::new(Node::new("test".into(), serde_json::Value::Null));
     node.enter(Phase::Ready);
 
-    let server = Server::start(listener, gateway, node, HttpLimits::default()).unwrap();
+    let server = Server::start(listener, None, gateway, node, HttpLimits::default()).unwrap();
     (server, url)
 }
 
