@@ -29,6 +29,7 @@ const CHANGE_TIMEOUT_MS: u64 = 25_000;
 const SILENT_TIMEOUT: Duration = Duration::from_millis(250);
 /// Stands for the nodes that a joining node does not know yet.
 const UNNAMED: &str = "(others)";
+const UNREADABLE: &str = "sent a response that cannot be read";
 
 /// A request to the API.
 #[derive(Clone, Default)]
@@ -229,7 +230,7 @@ fn read_answer(node: String, result: Result<Bytes, NoResponse>, is_read: bool) -
     let why = match result {
         Ok(payload) => match decode(&payload) {
             Some((status, body)) => return NodeAnswer::new(&node, status, body),
-            None => "sent a response that cannot be read",
+            None => UNREADABLE,
         },
         Err(_) if node == UNNAMED => "cannot be asked before this node has joined its cluster",
         Err(NoResponse::Unreachable) => "is unreachable",
@@ -247,8 +248,6 @@ fn read_answer(node: String, result: Result<Bytes, NoResponse>, is_read: bool) -
 }
 
 /// Sends a request with a [deadline](deadlines). Once this returns, the request cannot begin.
-///
-/// An older release knows no deadlines, so it is sent only what can be undone.
 async fn ask_to_remove(app: Arc<App>, node: String, mut request: Value, uri: &str) -> NodeAnswer {
     let window_ms = deadlines::WINDOW.as_millis() as u64;
     let probe = json!(Probe::for_removal(uri));
@@ -261,12 +260,10 @@ async fn ask_to_remove(app: Arc<App>, node: String, mut request: Value, uri: &st
     }
 
     let expiry = tokio::time::sleep(deadlines::WINDOW);
-    if let Ok(snapshot) = Snapshot::deserialize(&probed.body) {
-        snapshot.attach_to(&mut request);
-    } else if deadlines::is_permanent(uri) {
-        let is_read = false;
-        return read_answer(node, Err(NoResponse::Legacy), is_read);
-    }
+    let Ok(snapshot) = Snapshot::deserialize(&probed.body) else {
+        return NodeAnswer::unavailable(&node, format!("node {node} {UNREADABLE}"));
+    };
+    snapshot.attach_to(&mut request);
 
     let result = exchange(app, node.clone(), CHANGE_TIMEOUT_MS, request).await;
     if result == Err(NoResponse::Unanswered) {

@@ -149,15 +149,14 @@ pub(super) fn is_permanent(uri: &str) -> bool {
 
 /// Returns what another node's request must leave. Fails if its deadline has passed.
 pub(super) async fn admit(app: &App, request: &Value) -> Result<Bounds, Problem> {
-    let text = |field| request[field].as_str().unwrap_or_default();
     let mut bounds = Bounds::default();
 
+    // Only a removal carries a snapshot.
     let Ok(snapshot) = Snapshot::deserialize(&request[SNAPSHOT]) else {
-        check_without_snapshot(text("method"), text("uri"))?;
         return Ok(bounds);
     };
 
-    if let Some(name) = queue_name(text("uri")) {
+    if let Some(name) = request["uri"].as_str().and_then(queue_name) {
         let now = QueueEnd::find(app, name).await?;
         bounds.limits.keeps_from = Some(snapshot.first_newer(now));
     }
@@ -165,16 +164,6 @@ pub(super) async fn admit(app: &App, request: &Value) -> Result<Bounds, Problem>
 
     snapshot.check_deadline(clock_ms())?;
     Ok(bounds)
-}
-
-fn check_without_snapshot(method: &str, uri: &str) -> Result<(), Problem> {
-    if !is_removal(method, uri) || !is_permanent(uri) {
-        return Ok(());
-    }
-
-    let detail = "a permanent removal cannot come from a node with an older release; \
-                  ask this node directly";
-    Err(Problem::unavailable("node-outdated", detail))
 }
 
 #[cfg(test)]
@@ -212,19 +201,5 @@ mod tests {
         assert_eq!(name("/queues/a%2Fb/messages?wait=1").unwrap(), "a/b");
         assert_eq!(name("/queues/a?force=true").unwrap(), "a");
         assert_eq!(name("/connections/7"), None);
-    }
-
-    #[test]
-    fn a_permanent_removal_needs_a_snapshot() {
-        for (method, route, is_accepted) in [
-            ("DELETE", "messages", true),
-            ("DELETE", "messages?permanent=false", true),
-            ("DELETE", "messages?permanent=true", false),
-            ("POST", "messages/delete?permanent=true", false),
-        ] {
-            let uri = format!("{PREFIX}/queues/orders/{route}");
-            let result = check_without_snapshot(method, &uri);
-            assert_eq!(result.is_ok(), is_accepted, "{method} {route}");
-        }
     }
 }
