@@ -118,14 +118,10 @@ impl ClusterHold {
 }
 
 async fn ask_node(nodes: &Nodes, node: &str, call: &Call) -> NodeAnswer {
-    let why = match tokio::time::timeout(TIMEOUT, nodes.ask(node, call)).await {
-        Ok(answer) if answer.status == 404 || answer.body["code"] == "not-forwardable" => {
-            "runs an older version, which cannot hold its messages"
-        }
-        Ok(answer) => return answer,
-        Err(_) => "did not answer in time",
-    };
-    NodeAnswer::unavailable(node, format!("node {node} {why}"))
+    match tokio::time::timeout(TIMEOUT, nodes.ask(node, call)).await {
+        Ok(answer) => answer,
+        Err(_) => NodeAnswer::unavailable(node, format!("node {node} did not answer in time")),
+    }
 }
 
 /// Runs the step that a node has asked this one for.

@@ -58,9 +58,6 @@ async fn ask_node(
             answer.error(),
         )),
         "queue-not-found" => Ok(Ok(Impact::default())),
-        "unknown-path" | "not-forwardable" => Ok(Err(format!(
-            "node {node} runs an older version, which has no preview"
-        ))),
         _ => Ok(Err(answer.error())),
     }
 }
