@@ -7,10 +7,9 @@ use bytes::Bytes;
 use packhorse_amqp10::message::{MessageView, write_data};
 use packhorse_api::field;
 use packhorse_api::messages::MessageFields;
-use packhorse_content::amqp091::is_opaque_annotation;
 use packhorse_content::{NewMessage, StoredMessage, amqp10, lenient_limits};
 use packhorse_model::Head;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 /// The query parameter that asks for the sections, and the field that has them.
 pub(crate) const SECTIONS: &str = "amqp_sections";
@@ -42,20 +41,9 @@ pub(crate) fn read(mut fields: Object) -> Result<(Head, Bytes), String> {
     Ok((head, Bytes::from(encoded).slice(content_start..)))
 }
 
-/// Builds the sections from the other fields, which are all that a node of an earlier release shows.
+/// Builds a header from the other fields, for a message that has no sections that can be read.
 fn rebuild(mut fields: Object) -> Result<NewMessage, String> {
     fields.remove("node");
     fields.insert(field!(MessageFields.body).into(), "".into());
-
-    // JSON shows a binary as a string if it happens to be UTF-8.
-    if let Some(Value::Object(annotations)) = fields.get_mut(field!(MessageFields.annotations)) {
-        for (name, value) in annotations {
-            if is_opaque_annotation(name)
-                && let Some(text) = value.as_str()
-            {
-                *value = json!({ "base64": BASE64_STANDARD.encode(text) });
-            }
-        }
-    }
     json::parse(fields)
 }

@@ -315,7 +315,8 @@ async fn read_ready(call: &Call, queue: &str, count: u64) -> Result<Vec<(Value, 
         after = page.next;
 
         for listed in page.messages {
-            match read_message(call, queue, &listed.sequence).await {
+            let request = routes::get_message(queue, &listed.sequence).query(SECTIONS, "true");
+            match call.get(request).await {
                 Ok(message) => found.push((show(&call.body, queue, message)?, listed.sequence)),
                 Err(problem) if problem.status == StatusCode::NOT_FOUND => {}
                 Err(problem) => return Err(problem),
@@ -323,13 +324,4 @@ async fn read_ready(call: &Call, queue: &str, count: u64) -> Result<Vec<(Value, 
         }
     }
     Ok(found)
-}
-
-async fn read_message(call: &Call, queue: &str, sequence: &str) -> Result<Message, Problem> {
-    let request = routes::get_message(queue, sequence);
-    match call.get(request.clone().query(SECTIONS, "true")).await {
-        // A node of an earlier release does not know the parameter.
-        Err(problem) if problem.status == StatusCode::BAD_REQUEST => call.get(request).await,
-        result => result,
-    }
 }
