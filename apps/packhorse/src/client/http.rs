@@ -387,20 +387,3 @@ fn send<T>(
     let response = send(authorization.as_deref(), method, path, body)?;
     read(response).map_err(unreachable)
 }
-
-/// Fails if a broker of an older version would ignore `--node` and `--cluster`, and act on itself.
-pub(crate) fn require_scope_support(online: &Online) -> CommandResult {
-    if online.scope.is_given() {
-        let plain = Online {
-            scope: Scope::default(),
-            ..online.clone()
-        };
-        call(
-            &plain,
-            Method::GET,
-            "/api/v1/queues?limit=1&cluster=false",
-            "",
-        )?;
-    }
-    Ok(())
-}

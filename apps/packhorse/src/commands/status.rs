@@ -20,7 +20,7 @@ pub(crate) fn run(online: &Online) -> CommandResult {
     })
 }
 
-/// Returns `None` if the broker cannot tell, as a standby or an older version cannot.
+/// Returns `None` if the broker cannot tell, as a standby cannot.
 fn stuck_queues(online: &Online) -> Option<StuckQueues> {
     // A queue is judged by its messages and consumers on all nodes.
     let everywhere = Online {

@@ -1,7 +1,7 @@
 //! The arguments that name a queue, a message or a filter.
 
 use crate::CommandResult;
-use crate::client::http::{Answer, Method, change, require_scope_support};
+use crate::client::http::{Answer, Method, change};
 use crate::client::options::Online;
 use crate::client::url::{encode, queue_path};
 use crate::output::escape;
@@ -24,7 +24,6 @@ impl Queue {
     }
 
     pub(super) fn change(&self, action: &str, done: &str) -> CommandResult {
-        require_scope_support(&self.online)?;
         change(
             &self.online,
             Method::POST,

@@ -74,10 +74,9 @@ pub(crate) struct Choice {
 
 impl Replay {
     pub(super) fn run(&self, choice: Choice) -> CommandResult {
-        // An older broker refuses the fields that it does not know, so unused ones are left out.
         let mut arguments = self.arguments();
         arguments.search = choice.search;
-        arguments.again = choice.again.then_some(true);
+        arguments.again = Some(choice.again);
         if !choice.sequence.is_empty() {
             let sequences = choice.sequence.into_iter().map(SequenceNumber::Text);
             arguments.sequences = Some(sequences.collect());
