@@ -12,12 +12,8 @@ pub struct Imported {
     pub updated: Vec<String>,
     pub unchanged: u64,
     /// What differs in each updated definition.
-    #[serde(default)]
-    #[cfg_attr(feature = "schema", schema(required))]
     pub changes: Vec<Difference>,
     /// How doubtful values were understood.
-    #[serde(default)]
-    #[cfg_attr(feature = "schema", schema(required))]
     pub warnings: Vec<String>,
     /// The id of the operation that is still making these changes.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -5,9 +5,10 @@
 //! decode a body through [`Response`], and walk a list through [`Page`]. [`nodes`] reads what a
 //! cluster adds to a response, and [`field!`] names a JSON field so that the compiler checks it.
 //!
-//! A client may be older or newer than its broker. It ignores the fields that it does not know, and
-//! keeps an unknown keyword as text. A field that the previous release lacks is an `Option`, or has
-//! `#[serde(default)]` and `#[schema(required)]`.
+//! The command line has the version of its broker, but during a rolling upgrade a node reads the
+//! answers of the previous and the next release. So a reader ignores the fields that it does not know,
+//! and keeps an unknown keyword as text. In an answer that passes between nodes, a field that the
+//! previous release lacks is an `Option`, or has `#[serde(default)]` and `#[schema(required)]`.
 #![expect(
     missing_docs,
     reason = "doc comments are the descriptions in the OpenAPI document, where a name often suffices"

@@ -166,8 +166,6 @@ pub struct RemovedBridge {
     /// Messages that stay withheld, because the peer was not connected and may have them.
     pub held: u64,
     /// Topic messages that waited for the bridge, and were discarded with `force`.
-    #[serde(default)]
-    #[cfg_attr(feature = "schema", schema(required))]
     pub discarded: u64,
 }
 

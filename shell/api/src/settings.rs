@@ -63,8 +63,6 @@ pub struct AddressSettings {
     /// The matching patterns, each overriding those before it.
     pub matches: Vec<AddressPattern>,
     /// The policies, which override the patterns.
-    #[serde(default)]
-    #[cfg_attr(feature = "schema", schema(required))]
     pub policies: AppliedPolicies,
     /// The queue's own settings, which override the patterns, and the policies except for lower
     /// limits.

@@ -1,9 +1,7 @@
-//! A client reads the answers of older and newer brokers.
+//! A node reads the answers of older and newer nodes.
 
 use packhorse_api::clients::Connection;
-use packhorse_api::definitions::Imported;
 use packhorse_api::messages::ExportError;
-use packhorse_api::network::RemovedBridge;
 use packhorse_api::operations::{Operation, OperationKind, OperationState};
 use packhorse_api::{Response, to_json};
 use serde_json::json;
@@ -23,18 +21,6 @@ fn fields_that_the_previous_release_lacks_have_defaults() {
     });
 
     assert!(!Connection::from_json(&connection).unwrap().blocked.blocked);
-    assert_eq!(
-        RemovedBridge::from_json(&json!({ "name": "b", "held": 3 }))
-            .unwrap()
-            .discarded,
-        0
-    );
-    assert!(
-        Imported::from_json(&json!({ "created": [], "updated": [], "unchanged": 1 }))
-            .unwrap()
-            .changes
-            .is_empty()
-    );
 }
 
 #[test]
