@@ -108,7 +108,7 @@ pub(crate) enum SubscriptionVerb {
         #[arg(long, value_name = "DURATION", value_parser = parse_lifetime)]
         retain: Option<u64>,
         /// Maximum size of the retained messages
-        #[arg(long, alias = "retain-size", value_name = "SIZE", value_parser = parse_size)]
+        #[arg(long, value_name = "SIZE", value_parser = parse_size)]
         retain_bytes: Option<u64>,
     },
     /// Change the settings of a subscription's queue, such as --retain

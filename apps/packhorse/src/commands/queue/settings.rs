@@ -93,9 +93,6 @@ fn flag(setting: &'static PolicySetting, long: &'static str) -> Arg {
             .num_args(0..=1)
             .default_missing_value("true"),
         SettingKind::Millis => arg.value_name("DURATION"),
-        SettingKind::Bytes if setting.name == "retain_bytes" => {
-            arg.value_name("SIZE").alias("retain-size")
-        }
         SettingKind::Bytes => arg.value_name("SIZE"),
         SettingKind::Overflow => arg.value_name("POLICY"),
         SettingKind::Queue => arg.value_name("ADDRESS"),
