@@ -106,7 +106,7 @@ impl Server {
         let app = Arc::new(App { gateway, node });
         let serve = move || {
             runtime.block_on(accept(acceptor, app, limits, stopped));
-            // A pending name lookup for the trace collector must not delay the exit.
+            // A pending request to the trace collector must not hold up the exit.
             runtime.shutdown_timeout(limits.stop);
         };
         let thread = std::thread::Builder::new()

@@ -1,4 +1,4 @@
-//! A blocking HTTPS client, for the command line and for identity providers.
+//! A blocking HTTPS client, for the command line, identity providers and trace collectors.
 //!
 //! [`agent`] is the only entry point. It gives ureq a transport that uses a configuration from
 //! `packhorse-tls`, because ureq's own TLS support cannot take a rustls configuration.

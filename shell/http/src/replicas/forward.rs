@@ -3,6 +3,9 @@
 //! The follower checks no login. The leader learns the client's address and whether it uses TLS,
 //! and applies every rule as if the client had connected to it. Each request has its own connection
 //! to the leader, so none is sent on a connection to a former leader.
+//!
+//! The client is hyper and not ureq, because the connection is an asynchronous stream of the replica
+//! set, and both bodies are streamed. A blocking client would need a thread for each request.
 
 use super::{RelayedClient, ReplicaSet, no_leader};
 use crate::problem::Problem;

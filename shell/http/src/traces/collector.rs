@@ -1,15 +1,12 @@
 //! The address of an OpenTelemetry collector, and one request to it.
 
-use crate::server::Stream;
+use crate::erased::blocking;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, Uri, header};
 use bytes::Bytes;
-use http_body_util::Full;
-use hyper_util::rt::TokioIo;
 use packhorse_tls::{ClientOptions, server_name};
 use percent_encoding::percent_decode_str;
 use std::time::Duration;
-use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
+use ureq::Agent;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const TRACES_PATH: &str = "/v1/traces";
@@ -20,11 +17,9 @@ type Error = Box<dyn std::error::Error + Send + Sync>;
 
 /// An OTLP/HTTP endpoint.
 pub struct TraceCollector {
-    host: String,
-    port: u16,
-    path: String,
+    url: String,
     headers: HeaderMap,
-    tls: Option<TlsConnector>,
+    agent: Agent,
 }
 
 impl TraceCollector {
@@ -50,20 +45,35 @@ impl TraceCollector {
             .authority()
             .filter(|authority| !authority.host().is_empty())
             .ok_or(URL_RULE)?;
-        let has_port = authority.as_str() != authority.host();
+        let host = authority.host();
+        let port = if authority.as_str() == host {
+            default_port
+        } else {
+            authority.port_u16().ok_or(URL_RULE)?
+        };
+        let base_path = uri
+            .path()
+            .trim_end_matches('/')
+            .trim_end_matches(TRACES_PATH);
+
+        // Without idle connections, no request fails on one that the collector has closed.
+        let config = Agent::config_builder()
+            .proxy(None)
+            .max_redirects(0)
+            .max_idle_connections(0)
+            .http_status_as_error(false)
+            .timeout_global(Some(TIMEOUT))
+            .build();
+        let (scheme, agent) = if encrypted {
+            let tls = tls.load().map_err(|error| error.to_string())?;
+            let name = server_name(host.trim_matches(['[', ']'])).map_err(|_| URL_RULE)?;
+            ("https", packhorse_https::agent(config, tls, name))
+        } else {
+            ("http", config.new_agent())
+        };
+
         Ok(TraceCollector {
-            host: authority.host().trim_matches(['[', ']']).into(),
-            port: if has_port {
-                authority.port_u16().ok_or(URL_RULE)?
-            } else {
-                default_port
-            },
-            path: format!(
-                "{}{TRACES_PATH}",
-                uri.path()
-                    .trim_end_matches('/')
-                    .trim_end_matches(TRACES_PATH)
-            ),
+            url: format!("{scheme}://{host}:{port}{base_path}{TRACES_PATH}"),
             headers: HeaderMap::from_iter([
                 (
                     header::HOST,
@@ -74,11 +84,7 @@ impl TraceCollector {
                     HeaderValue::from_static("application/json"),
                 ),
             ]),
-            tls: if encrypted {
-                Some(tls.load().map_err(|error| error.to_string())?.into())
-            } else {
-                None
-            },
+            agent,
         })
     }
 
@@ -95,31 +101,14 @@ impl TraceCollector {
         Some(self)
     }
 
+    /// Sends the request on a worker thread, because the client blocks.
     pub(super) async fn post(&self, body: Bytes) -> Result<StatusCode, Error> {
-        tokio::time::timeout(TIMEOUT, self.exchange(body)).await?
-    }
-
-    async fn exchange(&self, body: Bytes) -> Result<StatusCode, Error> {
-        let stream = TcpStream::connect((self.host.as_str(), self.port)).await?;
-        stream.set_nodelay(true)?;
-        let stream: Box<dyn Stream> = match &self.tls {
-            Some(tls) => Box::new(tls.connect(server_name(&self.host)?, stream).await?),
-            None => Box::new(stream),
-        };
-
-        let mut request = Request::post(&self.path).body(Full::new(body))?;
+        let mut request = Request::post(&self.url).body(Vec::from(body))?;
         request.headers_mut().clone_from(&self.headers);
-        let (mut sender, connection) =
-            hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
 
-        // Dropping the sender ends the connection, whose errors also fail the request.
-        let status = async move {
-            sender
-                .send_request(request)
-                .await
-                .map(|response| response.status())
-        };
-        let (status, _) = tokio::join!(status, connection);
+        let agent = self.agent.clone();
+        let send = move || agent.run(request).map(|response| response.status());
+        let status = blocking(send).await.ok_or("the server is stopping")?;
         Ok(status?)
     }
 }
@@ -132,14 +121,11 @@ mod tests {
     fn the_usual_spellings_of_an_endpoint_are_accepted() {
         let parse = |url| TraceCollector::new(url, &ClientOptions::default());
         for (url, expected) in [
-            ("otel", "otel 4318 /v1/traces"),
-            ("HTTP://otel/otlp/", "otel 80 /otlp/v1/traces"),
-            ("http://[::1]:9/v1/traces", "::1 9 /v1/traces"),
+            ("otel", "http://otel:4318/v1/traces"),
+            ("HTTP://otel/otlp/", "http://otel:80/otlp/v1/traces"),
+            ("http://[::1]:9/v1/traces", "http://[::1]:9/v1/traces"),
         ] {
-            let TraceCollector {
-                host, port, path, ..
-            } = parse(url).unwrap();
-            assert_eq!(format!("{host} {port} {path}"), expected);
+            assert_eq!(parse(url).unwrap().url, expected);
         }
 
         for url in [
