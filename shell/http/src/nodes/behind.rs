@@ -15,7 +15,7 @@ use packhorse_broker::{
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Notice {
     HeaderAndField,
-    /// Released clients reject an unknown field in this route's body.
+    /// The body is also that of the request, and its type rejects an unknown field.
     HeaderOnly,
 }
 
