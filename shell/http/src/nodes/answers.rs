@@ -46,7 +46,7 @@ pub(super) struct NodeAnswer {
     /// Always an object.
     pub(super) body: Value,
     /// The field [`LACKS_QUEUE`], which is taken out of the body.
-    pub(super) lacks_queue: Option<bool>,
+    pub(super) lacks_queue: bool,
 }
 
 impl NodeAnswer {
@@ -55,7 +55,7 @@ impl NodeAnswer {
             Value::Object(fields) => fields,
             _ => Map::new(),
         };
-        let lacks_queue = fields.remove(LACKS_QUEUE).and_then(|flag| flag.as_bool());
+        let lacks_queue = fields.remove(LACKS_QUEUE) == Some(Value::Bool(true));
 
         NodeAnswer {
             node: node.into(),

@@ -2,7 +2,7 @@
 
 use super::answers::NodeAnswer;
 use super::calls::Call;
-use super::{missing, names_sequence, parameter, with_parameter};
+use super::{names_sequence, parameter, with_parameter};
 use crate::json_size;
 use crate::problem::Problem;
 use crate::values::count_messages;
@@ -160,5 +160,5 @@ fn lacks_subject(answer: &NodeAnswer, call: &Call) -> bool {
             answer.code(),
             "message-not-found" | "nothing-retained" | super::restoration::NOTHING
         )
-        || missing::lacks_queue(answer, &call.uri)
+        || answer.lacks_queue
 }

@@ -4,7 +4,6 @@
 //! node has nothing to do, and in the second it leaves messages behind. So the node that refuses
 //! says which it is, in a field that only other nodes see.
 
-use super::answers::NodeAnswer;
 use super::segment;
 use crate::problem::Problem;
 use crate::service::{Content, Output};
@@ -28,15 +27,6 @@ pub(super) fn mark(output: Output, uri: &str) -> Output {
     Output::new(output.status, Content::Merged(document))
 }
 
-/// Returns whether a node lacks the queue in the path of `uri`.
-pub(super) fn lacks_queue(answer: &NodeAnswer, uri: &str) -> bool {
-    match answer.lacks_queue {
-        Some(lacks_queue) => lacks_queue,
-        // Nodes up to version 0.2.1 send no such field, and always this sentence.
-        None => answer.detail() == format!("there is no queue \"{}\"", queue_in(uri)),
-    }
-}
-
 fn queue_in(uri: &str) -> String {
     let (_, address) = segment("/api/v1/queues/{name}", uri, "{name}").unwrap_or_default();
     match Address::parse(&address) {
@@ -48,7 +38,7 @@ fn queue_in(uri: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use crate::nodes::answers::NodeAnswer;
 
     const MOVE: &str = "/api/v1/queues/eu%20orders/messages/move?wait=1";
 
@@ -62,24 +52,13 @@ mod tests {
 
     #[tokio::test]
     async fn the_field_decides_whatever_the_sentence_says() {
-        assert!(lacks_queue(&reworded_refusal("eu orders").await, MOVE));
-        assert!(!lacks_queue(&reworded_refusal("archive").await, MOVE));
+        assert!(reworded_refusal("eu orders").await.lacks_queue);
+        assert!(!reworded_refusal("archive").await.lacks_queue);
     }
 
     #[tokio::test]
     async fn clients_do_not_see_the_field() {
         let answer = reworded_refusal("eu orders").await;
         assert_eq!(answer.body.get(LACKS_QUEUE), None);
-    }
-
-    #[test]
-    fn the_sentence_of_an_older_node_is_understood() {
-        let answer = |detail| NodeAnswer::new("b", 404, json!({ "code": CODE, "detail": detail }));
-
-        assert!(lacks_queue(
-            &answer("there is no queue \"eu orders\""),
-            MOVE
-        ));
-        assert!(!lacks_queue(&answer("there is no queue \"archive\""), MOVE));
     }
 }
