@@ -66,7 +66,7 @@ impl TraceCollector {
             .build();
         let (scheme, agent) = if encrypted {
             let tls = tls.load().map_err(|error| error.to_string())?;
-            let name = server_name(host.trim_matches(['[', ']'])).map_err(|_| URL_RULE)?;
+            let name = server_name(host).map_err(|_| URL_RULE)?;
             ("https", packhorse_https::agent(config, tls, name))
         } else {
             ("http", config.new_agent())
