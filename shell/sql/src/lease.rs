@@ -158,7 +158,7 @@ impl Lease {
         self.0.claim.previous_run_crashed
     }
 
-    /// Returns the queue that the previous holder gave to [`Lease::record_crash_in`].
+    /// Returns the queue that the previous holder gave to [`Lease::record_crash`].
     pub fn previous_crashed_queue(&self) -> Option<QueueId> {
         self.0.claim.previous_crashed_queue
     }
@@ -263,21 +263,13 @@ impl Lease {
         })
     }
 
-    /// Stops serving, and briefly tries to tell the next holder that this process has crashed.
-    pub fn record_crash(&self) {
-        self.write_crash(None);
-    }
-
-    /// As [`Lease::record_crash`], for a crash during a delivery from `queue`.
-    pub fn record_crash_in(&self, queue: QueueId) {
-        self.write_crash(Some(queue));
-    }
-
-    fn write_crash(&self, queue: Option<QueueId>) {
+    /// Stops serving, and briefly tries to tell the next holder that this process has crashed during
+    /// a delivery from `queue`.
+    pub fn record_crash(&self, queue: QueueId) {
         self.0.is_crashing.store(true, SeqCst);
 
         let lease = self.clone();
-        let queue = queue.map(|id| id.0.cast_signed());
+        let queue = queue.0.cast_signed();
         let (done, finished) = std::sync::mpsc::channel();
         let record = move || {
             let sql = "UPDATE packhorse.run SET crashed = true, crashed_queue = $3 WHERE node = $1 AND holder = $2";

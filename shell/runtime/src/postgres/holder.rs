@@ -39,7 +39,7 @@ impl Holder {
     ) -> Result<Arc<Holder>, ExitReason> {
         let crashed = lease.clone();
         let answering = services.clone();
-        panics::on_delivery_crash(move |queue| crashed.record_crash_in(queue));
+        panics::on_delivery_crash(move |queue| crashed.record_crash(queue));
         let relay = Relay::start(lease, move |request| answer(answering.clone(), request))?;
 
         let holder = Arc::new(Holder {
