@@ -9,8 +9,6 @@ mod founding;
 mod legacy;
 mod table;
 
-pub(crate) use legacy::CatalogReader;
-
 use crate::connection::runtime;
 use crate::lease::RETRY_INTERVAL;
 use crate::{Error, ErrorKind, Lease};

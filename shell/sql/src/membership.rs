@@ -1,10 +1,9 @@
 //! Announces this process in the table `member`, and reads what it needs to know about the others.
 
-use crate::catalog::CatalogReader;
 use crate::connection::runtime;
 use crate::lease::Silence;
 use crate::{Connection, Database, Error, Lease, Param, other_nodes};
-use packhorse_model::{BrokerId, SortedMap};
+use packhorse_model::SortedMap;
 use packhorse_store::OtherNode;
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
@@ -108,7 +107,6 @@ pub struct Membership {
     announced: Option<Instant>,
     /// How long the lease of each other node has gone without renewal.
     silences: SortedMap<String, Silence>,
-    catalog: CatalogReader,
     other_nodes: Vec<OtherNode>,
 }
 
@@ -128,7 +126,6 @@ impl Membership {
             lease: None,
             announced: None,
             silences: SortedMap::new(),
-            catalog: CatalogReader::default(),
             other_nodes: Vec::new(),
         })
     }
@@ -215,22 +212,6 @@ impl Membership {
             }
         }
         Ok(())
-    }
-
-    /// As the holder, returns the records that nodes of release 0.2.0 have added to their catalogs
-    /// since the last call. A [`CatalogLog`](crate::CatalogLog) follows those by itself.
-    pub fn take_definitions(&mut self) -> Vec<(BrokerId, Vec<Vec<u8>>)> {
-        let mut pages = Vec::new();
-        if let Some(lease) = &self.lease {
-            let collect = |node, records: &[Vec<u8>]| pages.push((node, records.to_vec()));
-            // After an error, the next call returns the rest.
-            let _ = self.runtime.block_on(self.catalog.read(
-                &mut self.connection,
-                lease.node(),
-                collect,
-            ));
-        }
-        pages
     }
 
     /// Sends a heartbeat.
