@@ -38,7 +38,8 @@ pub(super) type RecordSink = Box<dyn Fn(BrokerId, &[Vec<u8>]) + Send>;
 pub(super) struct OlderNodes {
     own_node: i32,
     sink: RecordSink,
-    reader: CatalogReader,
+    /// The last key that was read of each node.
+    cursors: SortedMap<BrokerId, Vec<u8>>,
     silences: SortedMap<i32, Silence>,
 }
 
@@ -47,7 +48,7 @@ impl OlderNodes {
         OlderNodes {
             own_node: lease.node(),
             sink,
-            reader: CatalogReader::default(),
+            cursors: SortedMap::new(),
             silences: SortedMap::new(),
         }
     }
@@ -56,9 +57,7 @@ impl OlderNodes {
     pub(super) async fn poll(&mut self, connection: &mut Connection) -> Result<bool, Error> {
         // In this order, the last records of a holder that is just stopping are not missed.
         let has_holders = self.watch_holders(connection).await?;
-        self.reader
-            .read(connection, self.own_node, &self.sink)
-            .await?;
+        self.read_catalogs(connection).await?;
         Ok(!has_holders)
     }
 
@@ -83,24 +82,11 @@ impl OlderNodes {
         }
         Ok(!holders.is_empty())
     }
-}
 
-/// Reads what the other nodes have added to their catalogs, whether or not they are running.
-#[derive(Default)]
-pub(crate) struct CatalogReader {
-    /// The last key that was read of each node.
-    cursors: SortedMap<BrokerId, Vec<u8>>,
-}
-
-impl CatalogReader {
-    pub(crate) async fn read(
-        &mut self,
-        connection: &mut Connection,
-        own_node: i32,
-        mut sink: impl FnMut(BrokerId, &[Vec<u8>]),
-    ) -> Result<(), Error> {
+    /// Reads what the other nodes have added to their catalogs, whether or not they are running.
+    async fn read_catalogs(&mut self, connection: &mut Connection) -> Result<(), Error> {
         let nodes = connection
-            .query(LAST_KEYS, &[(&own_node, Type::INT4)])
+            .query(LAST_KEYS, &[(&self.own_node, Type::INT4)])
             .await?;
         for node in nodes {
             let id: i32 = node.get("id");
@@ -115,7 +101,7 @@ impl CatalogReader {
 
                 *cursor = last.get("key");
                 let records: Vec<Vec<u8>> = rows.iter().map(|row| row.get("value")).collect();
-                sink(broker, &records);
+                (self.sink)(broker, &records);
             }
         }
         Ok(())
