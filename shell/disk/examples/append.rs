@@ -9,9 +9,9 @@
 //! With `--fill N --queues Q` it stores N messages in Q queues instead and ends as if killed: the
 //! next run's first line is what a start then takes. With `--fill 0` it only starts.
 
-use packhorse_disk::{DiskStore, OpenOptions, ShardStore};
+use packhorse_disk::{DiskStore, OpenOptions, Safeguards, ShardStore};
 use packhorse_model::{ContentFormat, Head, HeadFlags, QueueId, QueueName, QueueSettings};
-use packhorse_store::{Batch, Event, Load, Op, Store, Stored, Ticket};
+use packhorse_store::{Batch, Event, Load, Op, Store, Stored, Ticket, UncleanExit};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -52,8 +52,14 @@ fn main() {
 
     let me = std::thread::current();
     let wake = Arc::new(move |_| me.unpark());
-    let (store, mut shards, report) =
-        DiskStore::open(&OpenOptions::new(&dir, 1, 1), wake).unwrap_or_else(|e| panic!("{e}"));
+    let (store, mut shards, report) = DiskStore::open(
+        Instant::now(),
+        &OpenOptions::new(&dir, 1, 1),
+        Safeguards::default(),
+        wake,
+        UncleanExit::Crash,
+    )
+    .unwrap_or_else(|e| panic!("{e}"));
     println!(
         "open: {} messages in {} queues, {} MiB, {} ms",
         report.messages,

@@ -82,17 +82,8 @@ impl OfflineDirectory {
     }
 
     /// Opens the journal. With a predecessor, an empty journal that continues that store replaces
-    /// any existing one.
+    /// any existing one. The shards count monotonic time from `origin`.
     pub fn open(
-        &self,
-        predecessor: Option<Predecessor>,
-        wake: Wake,
-    ) -> Result<(DiskStore, Vec<ShardStore>), JournalError> {
-        self.open_since(Instant::now(), predecessor, wake)
-    }
-
-    /// Like [`Self::open`], for a caller that counts monotonic time from `origin`.
-    pub fn open_since(
         &self,
         origin: Instant,
         predecessor: Option<Predecessor>,

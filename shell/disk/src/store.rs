@@ -273,34 +273,12 @@ impl DiskStore {
     /// Locks, recovers and opens a data directory. `wake` is called from the store's threads,
     /// without any lock held, when [`Store::poll`] of a shard has something; it must be quick.
     ///
+    /// The shards count monotonic time from `origin`. `exit` says how the previous run ended if it
+    /// did not shut down gracefully.
+    ///
     /// # Errors
     /// See [`JournalError`]; its text is meant for operators.
     pub fn open(
-        options: &OpenOptions,
-        wake: Wake,
-    ) -> Result<(DiskStore, Vec<ShardStore>, OpenReport), JournalError> {
-        DiskStore::open_with(options, Safeguards::default(), wake, UncleanExit::Crash)
-    }
-
-    /// Like [`DiskStore::open`], with explicit safeguards. `exit` says how the previous run ended
-    /// if it did not shut down gracefully.
-    ///
-    /// # Errors
-    /// See [`JournalError`].
-    pub fn open_with(
-        options: &OpenOptions,
-        safeguards: Safeguards,
-        wake: Wake,
-        exit: UncleanExit,
-    ) -> Result<(DiskStore, Vec<ShardStore>, OpenReport), JournalError> {
-        DiskStore::open_since(Instant::now(), options, safeguards, wake, exit)
-    }
-
-    /// Like [`DiskStore::open_with`], for shards that count monotonic time from `origin`.
-    ///
-    /// # Errors
-    /// See [`JournalError`].
-    pub fn open_since(
         origin: Instant,
         options: &OpenOptions,
         safeguards: Safeguards,

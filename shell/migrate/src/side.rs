@@ -126,9 +126,8 @@ impl Side {
     pub(crate) fn open(&self, predecessor: Option<Predecessor>) -> Result<Session, Error> {
         Session::open(|origin, wake| match self {
             Side::Journal(dir) => {
-                let (store, mut shards) = dir
-                    .open_since(origin, predecessor, wake)
-                    .map_err(journal_error)?;
+                let (store, mut shards) =
+                    dir.open(origin, predecessor, wake).map_err(journal_error)?;
                 Ok(Backend::Journal(store, shards.remove(0)))
             }
             Side::Postgres(node) => {

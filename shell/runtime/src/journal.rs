@@ -69,7 +69,7 @@ impl Backend for JournalBackend {
             .map_err(|error| ExitReason::Storage(format!("cannot read {dir}/BACKUP: {error}")));
 
         let last_exit = LastExit::read(&config.data);
-        let (store, mut handles, report) = DiskStore::open_since(
+        let (store, mut handles, report) = DiskStore::open(
             context.origin(),
             &options(config),
             safeguards(config),

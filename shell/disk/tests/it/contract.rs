@@ -1,10 +1,11 @@
 //! The store on real files passes the contract of all stores.
 
-use packhorse_disk::{DiskStore, OpenOptions, ShardStore};
+use packhorse_disk::{DiskStore, OpenOptions, Safeguards, ShardStore};
 use packhorse_model::ShardId;
 use packhorse_store::contract::{FEW, StoreUnderTest};
-use packhorse_store::{Remember, Store};
+use packhorse_store::{Remember, Store, UncleanExit};
 use std::sync::Arc;
+use std::time::Instant;
 use tempfile::TempDir;
 
 struct OnDisk {
@@ -19,8 +20,14 @@ fn open(dir: TempDir, shards: u16) -> OnDisk {
         remember: FEW,
         ..OpenOptions::new(dir.path(), shards, 11)
     };
-    let (store, shards, _) =
-        DiskStore::open(&options, Arc::new(|_| {})).unwrap_or_else(|error| panic!("{error}"));
+    let (store, shards, _) = DiskStore::open(
+        Instant::now(),
+        &options,
+        Safeguards::default(),
+        Arc::new(|_| {}),
+        UncleanExit::Crash,
+    )
+    .unwrap_or_else(|error| panic!("{error}"));
     OnDisk { dir, store, shards }
 }
 

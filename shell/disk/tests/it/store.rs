@@ -5,18 +5,20 @@
 mod write_errors;
 
 use bytes::Bytes;
-use packhorse_disk::{Checkpoints, DiskStore, OpenError, OpenOptions, OpenReport, ShardStore};
+use packhorse_disk::{
+    Checkpoints, DiskStore, OpenError, OpenOptions, OpenReport, Safeguards, ShardStore,
+};
 use packhorse_model::{
     Content, ContentFormat, EntryKey, Head, HeadFlags, LargeId, Overlay, QueueId, QueueName,
     QueueSettings,
 };
 use packhorse_store::{
     Batch, Event, LargeOp, Load, LoadLarge, Loaded, Op, Recovered, RecoveredEntry, Store, Stored,
-    Ticket,
+    Ticket, UncleanExit,
 };
 use std::path::Path;
 use std::sync::{Arc, Condvar, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Wakes a test that waits for any shard.
 #[derive(Default)]
@@ -55,6 +57,18 @@ fn open(dir: &Path) -> Open {
     open_with(&options(dir))
 }
 
+/// Returns why the directory cannot be opened.
+fn open_error(dir: &Path) -> Option<OpenError> {
+    DiskStore::open(
+        Instant::now(),
+        &options(dir),
+        Safeguards::default(),
+        Arc::new(|_| {}),
+        UncleanExit::Crash,
+    )
+    .err()
+}
+
 fn open_with(options: &OpenOptions) -> Open {
     let bell = Arc::new(Bell::default());
     let rings = bell.clone();
@@ -62,7 +76,14 @@ fn open_with(options: &OpenOptions) -> Open {
         *rings.rung.lock().unwrap() = true;
         rings.rings.notify_all();
     });
-    let (store, shards, report) = DiskStore::open(options, wake).unwrap_or_else(|e| panic!("{e}"));
+    let (store, shards, report) = DiskStore::open(
+        Instant::now(),
+        options,
+        Safeguards::default(),
+        wake,
+        UncleanExit::Crash,
+    )
+    .unwrap_or_else(|e| panic!("{e}"));
     Open {
         store,
         shards,
@@ -661,9 +682,7 @@ fn a_steady_flow_uses_its_files_again_and_a_start_reads_little() {
 fn a_directory_has_one_user() {
     let dir = tempfile::tempdir().unwrap();
     let s = open(dir.path());
-    let error = DiskStore::open(&options(dir.path()), Arc::new(|_| {}))
-        .err()
-        .expect("it is in use");
+    let error = open_error(dir.path()).expect("it is in use");
     assert_eq!(
         error,
         OpenError::InUse {
@@ -698,9 +717,7 @@ fn a_directory_of_another_version_is_refused() {
     let mut bytes = std::fs::read(&path).unwrap();
     bytes[8] = 99;
     std::fs::write(&path, bytes).unwrap();
-    let error = DiskStore::open(&options(dir.path()), Arc::new(|_| {}))
-        .err()
-        .expect("another version");
+    let error = open_error(dir.path()).expect("another version");
     assert!(
         error
             .to_string()
@@ -709,9 +726,7 @@ fn a_directory_of_another_version_is_refused() {
     );
     assert_eq!(error.exit_code(), 65);
     std::fs::remove_file(&path).unwrap();
-    let error = DiskStore::open(&options(dir.path()), Arc::new(|_| {}))
-        .err()
-        .expect("no STORE file");
+    let error = open_error(dir.path()).expect("no STORE file");
     assert_eq!(error.exit_code(), 65, "{error}");
 }
 

@@ -3,14 +3,15 @@
 #[path = "../../../sql/tests/it/sample.rs"]
 mod sample;
 
-use packhorse_disk::DiskStore;
+use packhorse_disk::{DiskStore, Safeguards};
 use packhorse_migrate::{Location, Progress, migrate};
 use packhorse_postgres::Postgres;
 use packhorse_sql::{Database, LeaseOptions, SqlStore, Standby};
-use packhorse_store::Store;
+use packhorse_store::{Store, UncleanExit};
 use std::mem::discriminant;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::{Arc, Mutex};
+use std::time::Instant;
 
 /// A child that one test forks would briefly inherit the other's journal lock.
 static SERIAL: Mutex<()> = Mutex::new(());
@@ -25,8 +26,14 @@ fn serve<T>(
             let mut options =
                 packhorse_disk::OpenOptions::new(dir, 1, uuid::Uuid::new_v4().as_u64_pair().0);
             options.segment_bytes = 1 << 20;
-            let (store, mut shards, _) =
-                DiskStore::open(&options, Arc::new(|_| {})).map_err(|error| error.exit_code())?;
+            let (store, mut shards, _) = DiskStore::open(
+                Instant::now(),
+                &options,
+                Safeguards::default(),
+                Arc::new(|_| {}),
+                UncleanExit::Crash,
+            )
+            .map_err(|error| error.exit_code())?;
             let result = work(&mut shards[0], &|| store.settle().unwrap());
             store.shutdown().unwrap();
             Ok(result)
