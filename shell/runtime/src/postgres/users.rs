@@ -12,11 +12,6 @@ pub struct UsersDatabase(pub(crate) UserTable);
 
 impl UsersDatabase {
     /// Connects for an offline command, and creates the schema if necessary.
-    pub fn open(url: &str) -> Result<UsersDatabase, Error> {
-        UsersDatabase::connect(url).map_err(failed)
-    }
-
-    /// Like [`UsersDatabase::open`], but keeps the kind of the database's error.
     pub fn connect(url: &str) -> Result<UsersDatabase, packhorse_sql::Error> {
         let database = Database::parse(url)?;
         block_on(schema::prepare(&mut Connection::new(&database, "users")))?;
