@@ -146,30 +146,14 @@ pub fn is_json(file: &[u8]) -> bool {
 
 /// Translates a file. `check` says why a document of definitions would be refused.
 ///
-/// # Errors
-/// The file is not JSON, or has none of RabbitMQ's lists.
-pub fn translate(file: &[u8], check: Check<'_>) -> Result<Translation, String> {
-    translate_into(file, None, check)
-}
-
-/// As [`translate`]. The export of a single virtual host goes into `vhost`, if that is given.
+/// The export of a single virtual host goes into `vhost`, if that is given. `exported` has the
+/// definitions of the broker that imports the file, or is null. The file's bindings may refer to
+/// those queues and exchanges too.
 ///
 /// # Errors
-/// As [`translate`], or there is a `vhost` and the file is about several.
-pub fn translate_into(
-    file: &[u8],
-    vhost: Option<&str>,
-    check: Check<'_>,
-) -> Result<Translation, String> {
-    translate_onto(file, vhost, &Value::Null, check)
-}
-
-/// As [`translate_into`], for a broker that has `exported` its definitions. The file's bindings may
-/// refer to those queues and exchanges too.
-///
-/// # Errors
-/// As [`translate_into`].
-pub fn translate_onto(
+/// The file is not JSON or has none of RabbitMQ's lists, or there is a `vhost` and the file is about
+/// several.
+pub fn translate(
     file: &[u8],
     vhost: Option<&str>,
     exported: &Value,
@@ -179,7 +163,8 @@ pub fn translate_onto(
     Ok(run(&json, vhost, exported, check, false)?.result)
 }
 
-/// As [`translate`], but the result has no [losses](Translation::losses).
+/// Translates a file that must have no [losses](Translation::losses), and relates the lines of the
+/// result to those of the file.
 ///
 /// # Errors
 /// As [`translate`], or the first loss with its line.

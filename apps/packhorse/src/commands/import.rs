@@ -52,7 +52,7 @@ pub(crate) fn from_rabbitmq(
 ) -> Result<rabbitmq::Translation, End> {
     packhorse_http::check_rabbitmq_outline(&String::from_utf8_lossy(content))
         .map_err(|why| refused(file, &why))?;
-    rabbitmq::translate_onto(content, vhost, exported, &packhorse_http::check_definitions)
+    rabbitmq::translate(content, vhost, exported, &packhorse_http::check_definitions)
         .map_err(|why| refused(file, &why))
 }
 

@@ -13,7 +13,7 @@ use axum::response::{IntoResponse, Response};
 use packhorse_access::Role;
 use packhorse_api::nodes::items;
 use packhorse_broker::RABBITMQ_VERSION;
-use packhorse_import::rabbitmq::{Translation, describe_losses, single_host, translate_onto};
+use packhorse_import::rabbitmq::{Translation, describe_losses, single_host, translate};
 use packhorse_model::{SortedSet, Temporary};
 use serde_json::{Value, json};
 use user_updates::UserUpdates;
@@ -264,7 +264,7 @@ pub(super) async fn import(
         let text = root.to_string();
         drop(root);
 
-        translate_onto(text.as_bytes(), None, &present, &crate::check_definitions)
+        translate(text.as_bytes(), None, &present, &crate::check_definitions)
     };
     let translated = blocking(run).await.ok_or_else(Problem::unexpected_reply)?;
     let Translation {
