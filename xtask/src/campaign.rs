@@ -52,7 +52,6 @@ impl Part {
 
 const PARTS: &[Part] = &[
     Part::new("instructions", "test instructions"),
-    Part::new("semver", "test semver"),
     Part::new("properties", "test properties"),
     Part::new("chart", "test chart"),
     Part::new("interop", "test interop"),

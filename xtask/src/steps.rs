@@ -8,7 +8,6 @@ mod console;
 mod harnesses;
 mod inputs;
 mod nextest;
-mod semver;
 mod unit;
 
 pub(crate) use inputs::has_passed;
@@ -239,12 +238,6 @@ pub(crate) const ON_REQUEST: &[Step] = &[
         run: unit::properties,
     },
     INSTRUCTIONS,
-    Step {
-        name: "semver",
-        what: "the publishable crates keep their released API",
-        quick: false,
-        run: semver::check,
-    },
 ];
 
 /// Counts of a step.

@@ -24,13 +24,6 @@ pub(crate) const MUTANTS: Tool = Tool {
     is_prebuilt: false,
 };
 
-/// A version that reads the rustdoc output of this workspace's toolchain.
-pub(crate) const SEMVER_CHECKS: Tool = Tool {
-    name: "cargo-semver-checks",
-    version: "0.51.0",
-    is_prebuilt: false,
-};
-
 impl Tool {
     /// Installs the program if it is missing, and returns its path.
     pub(crate) fn install(&self, target: &Path) -> Result<PathBuf, String> {

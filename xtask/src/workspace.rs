@@ -87,8 +87,6 @@ pub(crate) struct Package {
     pub(crate) folder: String,
     /// The licence expression, if it states one.
     pub(crate) license: Option<String>,
-    /// Its manifest does not forbid `cargo publish`.
-    pub(crate) is_publishable: bool,
     /// The dependencies that the package declares.
     pub(crate) dependencies: Vec<Dependency>,
     /// Ids of the packages that are compiled into it, tests apart.
@@ -127,7 +125,6 @@ impl Package {
             version: package.version.to_string(),
             folder,
             license: package.license.clone(),
-            is_publishable: package.publish.is_none(),
             dependencies: dependencies.collect(),
             linked: linked.map(|edge| edge.pkg.to_string()).collect(),
             member,

@@ -350,7 +350,6 @@ mod tests {
         };
         let package = Package {
             id: String::new(),
-            is_publishable: false,
             name: "q".to_owned(),
             version: String::new(),
             folder: "core/queue".to_owned(),
