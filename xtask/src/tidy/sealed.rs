@@ -88,11 +88,6 @@ fn check_sealed(sources: &Sources, (owner, home, variable): (&str, &str, &str)) 
             continue;
         }
 
-        // The old names of methods call the new ones. Their file is no child, so it sees no field.
-        if file.ends_with("/released_names.rs") {
-            continue;
-        }
-
         let child_uses_field = file.starts_with(&children_folder)
             && code_lines(text).any(|line| uses_field(line, owner, variable, &fields));
         if has_inherent_impl(text, owner) || child_uses_field {
