@@ -32,8 +32,8 @@ The package needs dpkg-dev. The image needs root, buildah and debootstrap.
                        LLVM_PROFDATA set to the llvm-profdata of the compiler's LLVM version
   --verify-artifacts   install each artifact outside the checkout, then send, kill -9 and receive; the image needs podman
                        and runc
-  --verify             also do that after `cargo install` from a path and from a git URL (the last commit), and package
-                       the client library and use it from a new crate
+  --verify             also do that after `cargo install` from a path and from a git URL (the last commit), and use
+                       the client library from a new crate
   --profile NAME       build with this cargo profile instead of `dist`
   --target TRIPLE      cross-build only the tarball. For aarch64-unknown-linux-gnu, run `rustup target add` with that
                        name, and install gcc-aarch64-linux-gnu, libc6-dev-arm64-cross and qemu-user

@@ -5,8 +5,8 @@
 //! socket that its caller polls, and [`explain`] adds advice to a failure. [`Pending`] decides
 //! which unfinished handshake a busy server drops.
 //!
-//! This crate depends on no other crate of the workspace, so that clients can use it without the
-//! broker.
+//! This crate is internal and offers no stable interface. It depends on no other crate of the
+//! workspace, so that `packhorse-client` can use it without the broker.
 
 mod certificate;
 mod client;

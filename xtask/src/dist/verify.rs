@@ -95,7 +95,6 @@ impl Report {
             install(dir, &["--git", &url, "packhorse"], &dir.join("target"))
         });
 
-        self.check("client: cargo package", |dir| package_client(root, dir));
         self.check(
             "client: a new crate runs the README's example, without a broker crate",
             |dir| {
@@ -239,18 +238,6 @@ fn purge(sandbox: &Sandbox) -> io::Result<()> {
     output(&mut sandbox.command(&["dpkg", "--purge", "packhorse"]))?;
     output(&mut sandbox.command(&["test", "!", "-e", &format!("/{CONFIG}")]))?;
     output(&mut sandbox.command(&["test", "-d", "/var/lib/packhorse/journal"])).map(drop)
-}
-
-/// Cargo caches a packaged crate by version and target directory, so each run needs a new directory.
-fn package_client(root: &Path, target: &Path) -> io::Result<()> {
-    let packages = CLIENT_CRATES.iter().flat_map(|name| ["--package", name]);
-    output(
-        cargo(root)
-            .args(["package", "--locked", "--allow-dirty", "--target-dir"])
-            .arg(target)
-            .args(packages),
-    )
-    .map(drop)
 }
 
 /// Builds the first example of the client's README as a new crate, and runs it against the broker installed in `dir`.
