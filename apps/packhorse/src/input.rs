@@ -2,6 +2,7 @@
 //! [`Limit`].
 
 use crate::End;
+use packhorse_runtime::decode_text;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Seek, Write};
 use std::path::Path;
@@ -111,34 +112,12 @@ pub(crate) fn read(path: &Path, limit: Limit) -> Result<Vec<u8>, End> {
 }
 
 pub(crate) fn read_text(path: &Path, limit: Limit) -> Result<String, End> {
-    let bytes = read(path, limit)?;
-    if is_utf16(&bytes) {
-        return decode_utf16(&bytes).map_err(|error| unreadable(path, &error));
-    }
-
-    String::from_utf8(bytes).map_err(|error| {
-        let line = error.as_bytes()[..error.utf8_error().valid_up_to()]
-            .split(|byte| *byte == b'\n')
-            .count();
-        End::Refused(format!("{}: line {line}: must be UTF-8", path.display()))
-    })
+    decode(path, &read(path, limit)?)
 }
 
-/// A redirection in Windows PowerShell writes UTF-16, with a byte order mark.
-fn is_utf16(start: &[u8]) -> bool {
-    matches!(start, [0xff, 0xfe, ..] | [0xfe, 0xff, ..])
-}
-
-fn decode_utf16(bytes: &[u8]) -> io::Result<String> {
-    let unit = if bytes[0] == 0xff {
-        u16::from_le_bytes
-    } else {
-        u16::from_be_bytes
-    };
-    let units = bytes.as_chunks().0.iter().copied().map(unit);
-    char::decode_utf16(units)
-        .collect::<Result<_, _>>()
-        .map_err(io::Error::other)
+/// Decodes the content of the text file at `path`.
+pub(crate) fn decode(path: &Path, content: &[u8]) -> Result<String, End> {
+    decode_text(content).map_err(|error| End::Refused(format!("{}: {error}", path.display())))
 }
 
 /// Opens lines of text as UTF-8, so that they can be read more than once. A pipe is copied to a
@@ -148,8 +127,9 @@ pub(crate) fn open_text(path: &Path) -> io::Result<File> {
     let mut start = Vec::new();
     source.by_ref().take(2).read_to_end(&mut start)?;
 
-    if is_utf16(&start) {
-        let text = decode_utf16(&Limit::UTF_16.read(start.chain(source))?)?;
+    // UTF-8 is read line by line and may have any size. Two bytes hold only the marks of UTF-16.
+    if encoding_rs::Encoding::for_bom(&start).is_some() {
+        let text = decode_text(&Limit::UTF_16.read(start.chain(source))?)?;
         return temporary_copy(text.as_bytes());
     }
     if path != "-" && path.is_file() {

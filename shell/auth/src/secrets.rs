@@ -42,12 +42,14 @@ pub fn read_password(source: impl Read) -> io::Result<String> {
         .take(2 * packhorse_sasl::TOKEN_LIMIT_BYTES as u64)
         .read_to_end(&mut bytes)?;
 
-    let text = String::from_utf8(bytes)
-        .map_err(|_| io::Error::other("the password must be UTF-8 text"))?;
-    Ok(text
-        .trim_start_matches('\u{feff}')
-        .trim_end_matches(['\r', '\n'])
-        .into())
+    let (text, encoding, is_malformed) = encoding_rs::UTF_8.decode(&bytes);
+    if is_malformed {
+        return Err(io::Error::other(format!(
+            "the password must be {}, got invalid bytes",
+            encoding.name()
+        )));
+    }
+    Ok(text.trim_end_matches(['\r', '\n']).into())
 }
 
 /// Validates and hashes a new password, which takes tens of milliseconds.
@@ -237,6 +239,11 @@ mod tests {
     fn only_what_editors_add_is_stripped_from_a_password() {
         for text in [" p w ", " p w \n", "\u{feff} p w \r\n\r\n"] {
             assert_eq!(read_password(text.as_bytes()).unwrap(), " p w ");
+        }
+        assert_eq!(read_password(&b"\xff\xfe\xfc\0\r\0\n\0"[..]).unwrap(), "ü");
+        for malformed in [&b"p\xfc"[..], &b"\xff\xfep\0w"[..]] {
+            let error = read_password(malformed).unwrap_err().to_string();
+            assert!(error.contains("invalid bytes"), "{error}");
         }
         for invalid in ["", "two\nlines", &read_password(io::repeat(b'x')).unwrap()] {
             assert_eq!(hash_password(invalid).unwrap_err().kind, ErrorKind::Invalid);

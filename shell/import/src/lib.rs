@@ -112,7 +112,8 @@ pub fn translate(
 /// # Panics
 /// If a result is not TOML.
 pub fn fuzz(file: &[u8]) {
-    if let Ok(translation) = rabbitmq::translate(file, None, &serde_json::Value::Null, &|_| Ok(()))
+    let json = String::from_utf8_lossy(file);
+    if let Ok(translation) = rabbitmq::translate(&json, None, &serde_json::Value::Null, &|_| Ok(()))
     {
         assert!(translation.definitions.parse::<toml::Table>().is_ok());
     }

@@ -12,7 +12,7 @@ mod values;
 pub use lines::SourceLines;
 pub use users::{NO_HTTP_TAG, is_management_tag, stored_tags};
 
-use crate::{Check, FILE_KINDS, source};
+use crate::{Check, FILE_KINDS};
 use lines::Place;
 use packhorse_model::{FullName, host_prefix};
 use policies::Policies;
@@ -141,7 +141,8 @@ pub fn is_plain_argument(name: &str, value: &Value) -> bool {
 
 /// Returns whether a file is JSON rather than XML or TOML.
 pub fn is_json(file: &[u8]) -> bool {
-    source::decode(file).is_ok_and(|text| text.trim_start().starts_with('{'))
+    let (text, ..) = encoding_rs::UTF_8.decode(file);
+    text.trim_start().starts_with('{')
 }
 
 /// Translates a file. `check` says why a document of definitions would be refused.
@@ -154,13 +155,12 @@ pub fn is_json(file: &[u8]) -> bool {
 /// The file is not JSON or has none of RabbitMQ's lists, or there is a `vhost` and the file is about
 /// several.
 pub fn translate(
-    file: &[u8],
+    json: &str,
     vhost: Option<&str>,
     exported: &Value,
     check: Check<'_>,
 ) -> Result<Translation, String> {
-    let json = source::decode(file)?;
-    Ok(run(&json, vhost, exported, check, false)?.result)
+    Ok(run(json, vhost, exported, check, false)?.result)
 }
 
 /// Translates a file that must have no [losses](Translation::losses), and relates the lines of the
@@ -169,12 +169,11 @@ pub fn translate(
 /// # Errors
 /// As [`translate`], or the first loss with its line.
 pub fn translate_strictly(
-    file: &[u8],
+    json: &str,
     check: Check<'_>,
 ) -> Result<(Translation, SourceLines), String> {
-    let json = source::decode(file)?;
-    let translator = run(&json, None, &Value::Null, check, true)?;
-    let lines = SourceLines::new(&json, translator.tables);
+    let translator = run(json, None, &Value::Null, check, true)?;
+    let lines = SourceLines::new(json, translator.tables);
 
     let Some((place, why)) = translator.first_refusal else {
         return Ok((translator.result, lines));
@@ -381,7 +380,6 @@ impl Translator<'_> {
                     self.refuse(what, "it is repeated with other values");
                 }
             }
-            Ok(table) if table.contains('\u{fffd}') => self.refuse(what, "it must be UTF-8"),
             Ok(table) => {
                 self.tables.insert(self.lines + 1, self.place);
                 self.lines += table.matches('\n').count();

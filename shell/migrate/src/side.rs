@@ -5,7 +5,7 @@ use crate::{Error, ErrorKind};
 use packhorse_disk::{OfflineDirectory, OpenError};
 use packhorse_sql::{Database, OfflineNode, SqlStore, UserTable};
 use packhorse_store::{Migration, Predecessor, Remember};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::{fmt, fs, io};
 
 const USERS_FILE: &str = "users.toml";
@@ -162,7 +162,7 @@ impl Side {
             Side::Postgres(node) => return UserTable::new(node.lease().database()).load(),
         };
 
-        match fs::read_to_string(&path) {
+        match read_text(&path) {
             Ok(text) => Ok(Some(text)),
             // A dangling link must not result in a broker that needs no login.
             Err(error) if error.kind() == io::ErrorKind::NotFound && !path.is_symlink() => Ok(None),
@@ -183,4 +183,17 @@ impl Side {
             }
         }
     }
+}
+
+/// Reads UTF-8, or UTF-16 with a byte order mark, as the broker reads its users file.
+fn read_text(path: &Path) -> io::Result<String> {
+    let bytes = fs::read(path)?;
+    let (text, encoding, is_malformed) = encoding_rs::UTF_8.decode(&bytes);
+    if is_malformed {
+        return Err(io::Error::other(format!(
+            "it must be {}, got invalid bytes; save the file as UTF-8",
+            encoding.name()
+        )));
+    }
+    Ok(text.into_owned())
 }

@@ -45,6 +45,7 @@ mod settings;
 mod shards;
 mod signals;
 mod temporary;
+mod text;
 mod tls;
 mod users;
 mod users_file;
@@ -62,6 +63,7 @@ pub use postgres::{UsersDatabase, database};
 pub use secret::{SecretText, read_secret};
 pub use serve::{serve, serve_from};
 pub use settings::{SETTINGS, Setting};
+pub use text::decode_text;
 pub use users_file::UsersFile;
 pub use value::{Kind, Value};
 

@@ -663,7 +663,7 @@ fn syntax_hint(line: &str) -> Option<String> {
     Some(format!("; write {} = {value:?}", key.trim()))
 }
 
-/// Reads a file in UTF-8, or in UTF-16 with a byte order mark as Windows tools save it.
+/// Reads a configuration file or a secret.
 pub(crate) fn read_text(path: &Path) -> io::Result<String> {
     let bytes = crate::in_force::read(path, MAX_FILE_BYTES as u64 + 1)?;
     if bytes.len() > MAX_FILE_BYTES {
@@ -672,20 +672,7 @@ pub(crate) fn read_text(path: &Path) -> io::Result<String> {
         )));
     }
 
-    let text = match bytes.as_chunks::<2>() {
-        ([[0xff, 0xfe], units @ ..], []) => {
-            char::decode_utf16(units.iter().copied().map(u16::from_le_bytes))
-                .map(Result::ok)
-                .collect()
-        }
-        ([[0xfe, 0xff], units @ ..], []) => {
-            char::decode_utf16(units.iter().copied().map(u16::from_be_bytes))
-                .map(Result::ok)
-                .collect()
-        }
-        _ => String::from_utf8(bytes).ok(),
-    };
-    text.ok_or_else(|| io::Error::other("it must be saved as UTF-8"))
+    crate::decode_text(&bytes)
 }
 
 fn short(text: &str) -> String {

@@ -172,16 +172,16 @@ impl UsersFile {
 fn read_limited(path: &Path) -> io::Result<String> {
     const MAX_BYTES: u64 = 256 << 20;
 
-    let mut text = String::new();
+    let mut bytes = Vec::new();
     File::open(path)?
         .take(MAX_BYTES + 1)
-        .read_to_string(&mut text)?;
-    if text.len() as u64 > MAX_BYTES {
+        .read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > MAX_BYTES {
         return Err(io::Error::other(format!(
             "it must have at most {MAX_BYTES} bytes"
         )));
     }
-    Ok(text)
+    crate::decode_text(&bytes)
 }
 
 impl UserStore for UsersFile {
@@ -203,13 +203,8 @@ impl UserStore for UsersFile {
 }
 
 fn revision(text: &str) -> Option<u64> {
-    text.lines().find_map(|line| {
-        line.trim_start_matches('\u{feff}')
-            .strip_prefix(REVISION)?
-            .trim()
-            .parse()
-            .ok()
-    })
+    text.lines()
+        .find_map(|line| line.strip_prefix(REVISION)?.trim().parse().ok())
 }
 
 /// Returns the metadata `model` if new files must be given to its owner, because this process is
@@ -237,4 +232,24 @@ fn create_dir(dir: &Path) -> io::Result<()> {
         lchown(dir, Some(owner.uid()), Some(owner.gid()))?;
     }
     File::open(parent)?.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_from_windows_keeps_its_revision() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = UsersFile::new(dir.path());
+        file.save_revision(&Users::default(), Some(7)).unwrap();
+        let text = fs::read_to_string(file.path()).unwrap();
+
+        let marked = format!("\u{feff}{}", text.replace('\n', "\r\n"));
+        let utf16 = Vec::from_iter(marked.encode_utf16().flat_map(u16::to_le_bytes));
+        for bytes in [marked.into_bytes(), utf16] {
+            fs::write(file.path(), bytes).unwrap();
+            assert_eq!(file.load_revision().unwrap().unwrap().revision, Some(7));
+        }
+    }
 }

@@ -217,21 +217,23 @@ fn read(path: &Path) -> Result<String, Error> {
     if let Some(problem) = binary_format(&bytes) {
         return Err(Error::file(path, problem));
     }
-    Ok(normalize(&bytes))
+
+    // Invalid bytes are harmless between the blocks, where `openssl pkcs12` writes a key's name in
+    // Latin-1. Inside a block, the parser refuses them.
+    let (text, ..) = encoding_rs::UTF_8.decode(&bytes);
+    // The parser would skip a block in another encoding, such as an appended revocation list.
+    if text.contains('\0') {
+        return Err(Error::file(
+            path,
+            "a PEM file must be text in one encoding, got NUL bytes; save the file as UTF-8",
+        ));
+    }
+    Ok(normalize(&text))
 }
 
-/// Undoes what editors and `cat` do to PEM: byte order marks, UTF-16, indentation and blocks joined
-/// on one line.
-fn normalize(bytes: &[u8]) -> String {
-    // Dropping NUL and all bytes beyond ASCII removes byte order marks, and turns UTF-16 into
-    // ASCII.
-    let ascii: String = bytes
-        .iter()
-        .filter(|byte| (1..128).contains(*byte))
-        .map(|&byte| char::from(byte))
-        .collect();
-
-    let text = ascii.replace("-----BEGIN", "\n-----BEGIN");
+/// Undoes what editors and `cat` do to PEM: indentation, and blocks joined on one line.
+fn normalize(text: &str) -> String {
+    let text = text.replace("-----BEGIN", "\n-----BEGIN");
     let lines: Vec<_> = text
         .split(['\r', '\n'])
         .map(str::trim)

@@ -88,9 +88,8 @@ fn read_document(
         return Ok(document);
     }
 
-    let translate = |exported: &Value| {
-        crate::commands::import::from_rabbitmq(file, document.as_bytes(), vhost, exported)
-    };
+    let translate =
+        |exported: &Value| crate::commands::import::from_rabbitmq(file, &document, vhost, exported);
 
     // A mistake in the file is reported even if the broker is unreachable.
     translate(&Value::Null)?;

@@ -46,13 +46,12 @@ fn refused(file: &Path, why: &str) -> End {
 
 pub(crate) fn from_rabbitmq(
     file: &Path,
-    content: &[u8],
+    json: &str,
     vhost: Option<&str>,
     exported: &serde_json::Value,
 ) -> Result<rabbitmq::Translation, End> {
-    packhorse_http::check_rabbitmq_outline(&String::from_utf8_lossy(content))
-        .map_err(|why| refused(file, &why))?;
-    rabbitmq::translate(content, vhost, exported, &packhorse_http::check_definitions)
+    packhorse_http::check_rabbitmq_outline(json).map_err(|why| refused(file, &why))?;
+    rabbitmq::translate(json, vhost, exported, &packhorse_http::check_definitions)
         .map_err(|why| refused(file, &why))
 }
 
@@ -128,21 +127,21 @@ pub(crate) const SETTINGS_NOTE: &str = "note: if STOMP clients use /topic/, set 
 pub(crate) fn run(import: &Import) -> CommandResult {
     let content = input::read(&import.file, input::Limit::CONFIGURATION)?;
     if rabbitmq::is_json(&content) {
-        import_rabbitmq(import, &content)
+        import_rabbitmq(import, &input::decode(&import.file, &content)?)
     } else {
         check_no_vhost(&import.file, import.vhost.as_deref())?;
         import_activemq(import, &content)
     }
 }
 
-fn import_rabbitmq(import: &Import, content: &[u8]) -> CommandResult {
+fn import_rabbitmq(import: &Import, json: &str) -> CommandResult {
     let rabbitmq::Translation {
         definitions,
         losses,
         omissions,
     } = from_rabbitmq(
         &import.file,
-        content,
+        json,
         import.vhost.as_deref(),
         &serde_json::Value::Null,
     )?;

@@ -59,7 +59,7 @@ impl DefinitionsFile {
         if rabbitmq::is_json(file.toml.as_bytes()) {
             check_rabbitmq_outline(&file.toml).map_err(|why| file.locate(&why))?;
             let (translation, source_lines) =
-                rabbitmq::translate_strictly(file.toml.as_bytes(), &check_definitions)
+                rabbitmq::translate_strictly(&file.toml, &check_definitions)
                     .map_err(|why| file.locate(&why))?;
             file.toml = translation.definitions;
             file.omissions = translation.omissions;

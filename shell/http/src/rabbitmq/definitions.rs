@@ -264,7 +264,7 @@ pub(super) async fn import(
         let text = root.to_string();
         drop(root);
 
-        translate(text.as_bytes(), None, &present, &crate::check_definitions)
+        translate(&text, None, &present, &crate::check_definitions)
     };
     let translated = blocking(run).await.ok_or_else(Problem::unexpected_reply)?;
     let Translation {

@@ -30,9 +30,6 @@ pub(super) fn add_to_host(translator: &mut Translator<'_>, host: &Value, fields:
         }
 
         match translator.checked_table("vhost", &json!({ "name": "/", field: value })) {
-            Ok(table) if table.contains('\u{fffd}') => {
-                translator.omit(&what, &format!("{field} is left out: it must be UTF-8"));
-            }
             Ok(_) => fields[field] = value,
             Err(why) => translator.omit(&what, &format!("{field} is left out: {why}")),
         }

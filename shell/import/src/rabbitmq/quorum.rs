@@ -58,7 +58,7 @@ mod tests {
     use serde_json::json;
 
     fn translated(file: &Value) -> Translation {
-        translate(file.to_string().as_bytes(), None, &Value::Null, &|_| Ok(())).unwrap()
+        translate(&file.to_string(), None, &Value::Null, &|_| Ok(())).unwrap()
     }
 
     #[test]

@@ -4,7 +4,7 @@ use crate::rabbitmq::{Translation, translate};
 use serde_json::{Value, json};
 
 fn translated(file: &Value) -> Translation {
-    translate(file.to_string().as_bytes(), None, &Value::Null, &|_| Ok(())).unwrap()
+    translate(&file.to_string(), None, &Value::Null, &|_| Ok(())).unwrap()
 }
 
 #[test]

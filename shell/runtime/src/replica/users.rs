@@ -21,11 +21,11 @@ impl UserStore for ReplicatedUsers {
             return Ok(None);
         };
 
-        let text = String::from_utf8_lossy(&content);
-        let users = format::decode(&text);
-        users
-            .map(Some)
-            .map_err(|why| ErrorKind::Invalid.error(format!("the users of the replica set: {why}")))
+        // A converted broker's users file is here byte for byte.
+        let invalid =
+            |why: String| ErrorKind::Invalid.error(format!("the users of the replica set: {why}"));
+        let text = crate::decode_text(&content).map_err(|error| invalid(error.to_string()))?;
+        format::decode(&text).map(Some).map_err(invalid)
     }
 
     fn save(&self, users: &Users) -> Result<(), Error> {

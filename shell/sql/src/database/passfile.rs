@@ -36,7 +36,6 @@ pub(super) fn lookup(path: &Path, wanted: [&str; 4]) -> Option<String> {
 /// `wanted`.
 pub(super) fn find(text: &str, wanted: [&str; 4]) -> Option<String> {
     let lines = text
-        .trim_start_matches('\u{feff}')
         .lines()
         .filter(|line| !line.starts_with('#'))
         .map(fields);

@@ -19,7 +19,14 @@ pub(super) fn read_limited(path: &Path) -> io::Result<String> {
         )));
     }
 
-    Ok(String::from_utf8_lossy(&bytes).into_owned())
+    let (text, encoding, is_malformed) = encoding_rs::UTF_8.decode(&bytes);
+    if is_malformed {
+        return Err(io::Error::other(format!(
+            "it must be {}, got invalid bytes; save the file as UTF-8",
+            encoding.name()
+        )));
+    }
+    Ok(text.into_owned())
 }
 
 /// Returns the options of a service, from the user's file or else from the system's.

@@ -104,13 +104,49 @@ fn errors_state_the_rule_and_hide_the_password() {
 
 #[test]
 fn the_first_matching_line_of_a_password_file_wins() {
-    let file = "\u{feff}#*:*:*:*:comment\r\n*:*\r\nh:2:*:*:other\r\n\\:\\:1:*:d:u:a\\:b\\\\\r\n*:*:*:u:last";
+    let file =
+        "#*:*:*:*:comment\r\n*:*\r\nh:2:*:*:other\r\n\\:\\:1:*:d:u:a\\:b\\\\\r\n*:*:*:u:last";
     assert_eq!(
         passfile::find(file, ["::1", "1", "d", "u"]).unwrap(),
         "a:b\\"
     );
     assert_eq!(passfile::find(file, ["h", "1", "d", "u"]).unwrap(), "last");
     assert_eq!(passfile::find(file, ["h", "1", "d", "v"]), None);
+}
+
+#[test]
+fn files_from_windows_are_read_and_invalid_bytes_are_refused() {
+    // Only its owner can read a temporary file, as a password file requires.
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let path = file.path();
+    let name = path.to_str().unwrap();
+    let environment = |_: &str| Some(name.to_owned());
+    let saved = |text: &str| {
+        let marked = format!("\u{feff}{text}");
+        let utf16 = Vec::from_iter(marked.encode_utf16().flat_map(u16::to_le_bytes));
+        [marked.into_bytes(), utf16]
+    };
+
+    for bytes in saved("h:1:d:u:grün\r\n") {
+        std::fs::write(path, bytes).unwrap();
+        assert_eq!(
+            passfile::lookup(path, ["h", "1", "d", "u"]).unwrap(),
+            "grün"
+        );
+    }
+    for bytes in saved("[s]\r\npassword=grün\r\n") {
+        std::fs::write(path, bytes).unwrap();
+        let options = service::lookup("s", &environment).unwrap();
+        assert_eq!(options, [("password", "grün".to_owned())]);
+    }
+
+    std::fs::write(path, b"h:1:d:u:gr\xfcn\n").unwrap();
+    assert_eq!(passfile::lookup(path, ["h", "1", "d", "u"]), None);
+    let error = service::lookup("s", &environment).unwrap_err();
+    assert!(
+        error.contains(name) && error.contains("must be UTF-8"),
+        "{error}"
+    );
 }
 
 #[test]

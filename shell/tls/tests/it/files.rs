@@ -87,7 +87,17 @@ fn a_combined_file_survives_editors() {
         format!("Bag Attributes\n  friendlyName: é\n{key}\n\n{cert}").into_bytes(),
         format!("\u{feff}{both}").replace('\n', "\r\n").into_bytes(),
         format!("{}{}", cert.trim(), key.trim()).into_bytes(),
+        format!("\u{feff}{cert}\u{feff}{key}").into_bytes(),
+        [
+            &b"Bag Attributes\n  friendlyName: \xe9\n"[..],
+            both.as_bytes(),
+        ]
+        .concat(),
         both.replace('\n', " \n\t").into_bytes(),
+        format!("\u{feff}{both}")
+            .encode_utf16()
+            .flat_map(u16::to_be_bytes)
+            .collect(),
         format!("\u{feff}{both}")
             .encode_utf16()
             .flat_map(u16::to_le_bytes)
@@ -95,6 +105,29 @@ fn a_combined_file_survives_editors() {
     ] {
         fs::write(&issued.cert, bytes).unwrap();
         connect(&trusting(&ca.cert), "broker", &server).unwrap();
+    }
+}
+
+#[test]
+fn a_block_with_invalid_bytes_or_in_a_second_encoding_is_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let issued = Authority::new(&dir).server(&["broker"]);
+    let cert = fs::read_to_string(&issued.cert).unwrap();
+
+    let mut damaged = cert.clone().into_bytes();
+    damaged.insert(40, 0xe9);
+    let mut appended = cert.clone().into_bytes();
+    appended.extend(
+        format!("\u{feff}{cert}")
+            .encode_utf16()
+            .flat_map(u16::to_le_bytes),
+    );
+
+    for (bytes, cause) in [(damaged, "damaged"), (appended, "one encoding")] {
+        fs::write(&issued.cert, bytes).unwrap();
+        let error = serving(&issued).load().err().expect(cause).to_string();
+        let name = issued.cert.to_str().unwrap();
+        assert!(error.contains(name) && error.contains(cause), "{error}");
     }
 }
 

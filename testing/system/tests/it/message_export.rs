@@ -80,6 +80,8 @@ fn an_import_takes_windows_files_and_names_a_bad_line_before_any_change() {
             "{problem}"
         );
     }
+    rig.write("bad", b"{\"body\": \"a\"}\n{\"body\": \"\xfc\"}");
+    rig.assert_refused("queue import q bad", "bad: line 2: must be UTF-8");
     assert_eq!(rig.json("queue list")["queues"], json!([]));
     for content in [
         good.into(),

@@ -31,6 +31,25 @@ fn definitions() -> Value {
 }
 
 #[test]
+fn an_import_reads_utf16_and_refuses_invalid_bytes() {
+    let rig = Rig::start();
+    let marked = "\u{feff}{\"queues\":\r\n[{\"name\": \"grün\", \"durable\": true}]}";
+    let utf16 = Vec::from_iter(marked.encode_utf16().flat_map(u16::to_le_bytes));
+    rig.write("good.json", utf16);
+    rig.run("import good.json");
+    rig.run("definitions import definitions.toml");
+    assert!(rig.run("queue list").contains("grün"));
+
+    rig.write("bad.json", b"{\"queues\":\n[{\"name\": \"gr\xfcn\"}]}");
+    for command in ["import --force", "definitions import"] {
+        rig.assert_refused(
+            &format!("{command} bad.json"),
+            "bad.json: line 2: must be UTF-8",
+        );
+    }
+}
+
+#[test]
 fn an_import_reports_what_it_leaves_out_and_can_be_exported() {
     let rig = Rig::start();
     let other = Rig::start();
