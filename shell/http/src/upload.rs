@@ -7,13 +7,13 @@ use crate::problem::Problem;
 use axum::body::{Body, Bytes};
 use axum::http::StatusCode;
 use serde_json::{Map, Value};
+use std::borrow::Cow;
 use tokio::sync::OwnedSemaphorePermit;
 
 /// Maximum uploads in memory.
 pub(crate) const CONCURRENT: usize = 4;
 /// Maximum size of a single message as JSON.
 const OBJECT_BYTES: usize = 4 << 20;
-pub(crate) const BOM: &[u8] = "\u{feff}".as_bytes();
 
 /// The routes whose handlers read an upload. They check the user's rights again once they have it.
 pub(crate) const ROUTES: [&str; 5] = [
@@ -58,14 +58,46 @@ pub(crate) async fn read_limited(body: Body, limit: usize) -> Result<Bytes, Prob
     })
 }
 
+/// Decodes a document in UTF-8, or in UTF-16 with a byte order mark.
+pub(crate) fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, String> {
+    let (text, encoding, is_malformed) = encoding_rs::UTF_8.decode(bytes);
+    if is_malformed {
+        let before = text
+            .chars()
+            .take_while(|c| *c != char::REPLACEMENT_CHARACTER);
+        let line = before.filter(|c| *c == '\n').count() + 1;
+        return Err(format!(
+            "line {line}: must be {}, got invalid bytes",
+            encoding.name()
+        ));
+    }
+    Ok(text)
+}
+
 /// Reads a JSON object. An empty body is an empty object.
 pub(crate) async fn object(app: &App, body: Body) -> Result<Map<String, Value>, Problem> {
     let (bytes, _permit) = read(app, body, OBJECT_BYTES).await?;
-    match bytes.strip_prefix(BOM).unwrap_or(&bytes).trim_ascii() {
+    let text = decode(&bytes).map_err(|why| Problem::bad("invalid-body", why))?;
+    match text.as_bytes().trim_ascii() {
         [] => Ok(Map::new()),
         json => json_size::parse(json, json_size::REQUEST_BYTES).map_err(|error| {
             let detail = format!("the body is not a JSON object: {error}");
             Problem::bad("invalid-body", detail)
         }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::decode;
+
+    #[test]
+    fn a_document_may_have_a_byte_order_mark_but_no_invalid_bytes() {
+        assert_eq!(decode(b"\xef\xbb\xbf{}").unwrap(), "{}");
+        assert_eq!(decode(b"\xff\xfe{\0}\0").unwrap(), "{}");
+        assert_eq!(
+            decode(b"{\n\xfc}").unwrap_err(),
+            "line 2: must be UTF-8, got invalid bytes"
+        );
     }
 }

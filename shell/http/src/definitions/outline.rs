@@ -27,7 +27,6 @@ const LISTS: [(&str, &str); 10] = [
 /// # Errors
 /// The first bad item with its line, or the limit.
 pub fn check_rabbitmq_outline(json: &str) -> Result<(), String> {
-    let json = json.trim_start_matches('\u{feff}');
     let mut first_bad = None;
     // The error only ends the reading, at a bad item or at invalid JSON.
     let _ = serde_json::Deserializer::from_str(json).deserialize_map(Document(&mut first_bad));

@@ -6,7 +6,7 @@ use super::{Definition, QueueState, sections};
 use crate::arguments::Arguments;
 use crate::exchanges::DeclarationArguments;
 use crate::topics::subscription_definition;
-use crate::upload::BOM;
+use crate::upload;
 use crate::values::{
     find_address_setting, name_caution, parse_flag, parse_setting_value, setting_caution, text_of,
 };
@@ -39,9 +39,10 @@ pub(super) struct Document {
 }
 
 pub(super) fn document(bytes: &[u8]) -> Result<Document, String> {
-    let bytes = bytes.strip_prefix(BOM).unwrap_or(bytes);
+    let text = upload::decode(bytes)?;
+    let bytes = text.as_bytes();
     let mut warnings = Vec::new();
-    let tables = tables(bytes, &mut warnings).map_err(|(offset, problem)| {
+    let tables = tables(&text, &mut warnings).map_err(|(offset, problem)| {
         let newlines = bytes.iter().take(offset).filter(|byte| **byte == b'\n');
         format!("line {}: {problem}", newlines.count() + 1)
     })?;
@@ -74,7 +75,7 @@ pub(super) fn document(bytes: &[u8]) -> Result<Document, String> {
 /// # Errors
 /// The first mistake, without its line.
 pub fn check_definitions(document: &str) -> Result<(), String> {
-    let tables = tables(document.as_bytes(), &mut Vec::new()).map_err(|(_, why)| why)?;
+    let tables = tables(document, &mut Vec::new()).map_err(|(_, why)| why)?;
     tables
         .iter()
         .try_for_each(|(_, definition)| definition.check_new_name())
@@ -82,12 +83,9 @@ pub fn check_definitions(document: &str) -> Result<(), String> {
 
 /// Returns each definition with its offset in the document.
 fn tables(
-    bytes: &[u8],
+    text: &str,
     warnings: &mut Vec<ParseError>,
 ) -> Result<Vec<(usize, Definition)>, ParseError> {
-    let text = str::from_utf8(bytes)
-        .map_err(|error| (error.valid_up_to(), "must be UTF-8".to_string()))?;
-
     let mut by_kind = ByKind::new();
     for section in sections::split(text)? {
         let start = section.start;

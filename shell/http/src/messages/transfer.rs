@@ -11,7 +11,7 @@ use crate::json_size;
 use crate::operations::{self, Progress, Started, Wait};
 use crate::problem::Problem;
 use crate::request::ApiRequest;
-use crate::upload::{self, BOM};
+use crate::upload;
 use axum::body::Body;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
@@ -43,7 +43,13 @@ const BATCH_BYTES: u64 = 1 << 20;
 /// # Errors
 /// The number of the line and what is wrong with it.
 pub fn parse_message_line(number: u64, line: &[u8]) -> Result<Option<NewMessage>, String> {
-    let line = line.strip_prefix(BOM).unwrap_or(line).trim_ascii_end();
+    // Any line may have a byte order mark, because files can be concatenated.
+    let (text, is_malformed) = encoding_rs::UTF_8.decode_with_bom_removal(line);
+    if is_malformed {
+        return Err(format!("line {number}: must be UTF-8, got invalid bytes"));
+    }
+
+    let line = text.as_bytes().trim_ascii_end();
     if line.is_empty() {
         return Ok(None);
     }

@@ -79,11 +79,8 @@ impl Call {
             upload::read_limited(body, BODY_BYTES).await?
         };
 
-        let body = match bytes
-            .strip_prefix(upload::BOM)
-            .unwrap_or(&bytes)
-            .trim_ascii()
-        {
+        let document = upload::decode(&bytes).map_err(|why| Problem::bad("invalid-body", why))?;
+        let body = match document.as_bytes().trim_ascii() {
             [] => Map::new(),
             [b'-', b'-', ..] => {
                 let detail =
