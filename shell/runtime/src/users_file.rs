@@ -242,7 +242,7 @@ mod tests {
     fn a_file_from_windows_keeps_its_revision() {
         let dir = tempfile::tempdir().unwrap();
         let file = UsersFile::new(dir.path());
-        file.save_revision(&Users::default(), Some(7)).unwrap();
+        file.save_revision(&Users::new([0; 32]), Some(7)).unwrap();
         let text = fs::read_to_string(file.path()).unwrap();
 
         let marked = format!("\u{feff}{}", text.replace('\n', "\r\n"));
