@@ -285,7 +285,7 @@ async function startService(t, service, host, localize) {
 }
 
 test("the compose file of a replica set", async (t) => {
-  const { services, secrets } = parse(read(join(CHART, "../../../compose.replicas.yaml")), { merge: true });
+  const { services, secrets } = parse(read(join(CHART, "../../compose.replicas.yaml")), { merge: true });
   const secretsDir = scratch();
   for (const name of Object.keys(secrets)) writeFileSync(join(secretsDir, name), name === "admin-password" ? PASSWORD : "a secret of the replica set");
 

@@ -64,7 +64,7 @@ impl Container<'_> {
         podman
     }
 
-    /// Starts the broker with the restrictions of `compose.yaml`, and waits until it is ready.
+    /// Starts the broker with the restrictions of `packaging/compose.yaml`, and waits until it is ready.
     fn start(&self, image: &str) -> io::Result<()> {
         let password = format!("PACKHORSE_AUTH__ADMIN_PASSWORD={PASSWORD}");
         let mut run = self.podman(&["run", "--detach", "--name", NAME, "--network", "none"]);
