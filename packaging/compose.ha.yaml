@@ -1,7 +1,7 @@
 # A holder and a standby on one PostgreSQL server, for clients on this host; see docs/operations/high-availability.md.
-# The database is not replicated here. Start with:
+# The database is not replicated here. Run this in the root of the checkout, to which the paths below are relative:
 #
-#   DATABASE_PASSWORD=... ADMIN_PASSWORD=... docker compose --file compose.ha.yaml up --detach
+#   DATABASE_PASSWORD=... ADMIN_PASSWORD=... docker compose --project-directory . --file packaging/compose.ha.yaml up --detach
 name: packhorse-ha
 
 x-broker: &broker

@@ -1,7 +1,8 @@
 # A replica set of three members, for clients on this host; see docs/operations/replica-sets.md. All three copies are on
-# one machine here. Create secrets/admin-password and secrets/replication-secret as docs/getting-started/install.md shows, and run:
+# one machine here. Create secrets/admin-password and secrets/replication-secret as docs/getting-started/install.md shows.
+# Run this in the root of the checkout, to which the paths below are relative:
 #
-#   docker compose --file compose.replicas.yaml up --detach
+#   docker compose --project-directory . --file packaging/compose.replicas.yaml up --detach
 name: packhorse-replicas
 
 x-member: &member

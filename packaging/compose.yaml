@@ -1,5 +1,9 @@
 # One broker for clients on this host. Put the password of the user "admin" into secrets/admin-password first.
-# docs/getting-started/install.md explains how to serve a network.
+# docs/getting-started/install.md explains how to serve a network. Run this in the root of the checkout:
+#
+#   docker compose --project-directory . --file packaging/compose.yaml up --detach
+#
+# The paths below are relative to the project directory, and its name becomes a part of the volume's name.
 services:
   packhorse:
     build: .
