@@ -106,10 +106,10 @@ impl Cluster {
                     cx.tell_services(|| ServiceEvent::Started);
                 }
             }
-            ClusterMail::Up(session, node) => {
-                self.membership.insert(cx, session, node);
-                self.progress.insert(session, node);
-                self.legacy.insert(cx, session, node);
+            ClusterMail::Up(session, peer) => {
+                self.membership.insert(cx, session, peer);
+                self.progress.insert(session, peer.node);
+                self.legacy.insert(cx, session, peer.node);
                 self.update_members(cx);
             }
             ClusterMail::Down(session) => {

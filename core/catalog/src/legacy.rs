@@ -207,11 +207,7 @@ impl OldCatalog {
         };
         let old = self.get(kind, &new.name);
         let record = old.map_or_else(|| new.clone(), |old| merged(old, new));
-
-        // A node that has dropped a tombstone defines the name again at version 0, which loses
-        // against the tombstone here. A new position makes that node get the tombstone again.
-        let is_forgotten = new.version == 0 && !is_tombstone(new) && is_tombstone(&record);
-        if (old == Some(&record) && !is_forgotten) || record.values.is_empty() {
+        if old == Some(&record) || record.values.is_empty() {
             return;
         }
 

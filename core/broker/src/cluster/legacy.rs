@@ -1,7 +1,8 @@
 //! The upgrade from version 0.2.0, whose nodes merge their catalogs and have no log.
 //!
-//! An upgraded node keeps its old catalog, exchanges it with the others as before, and copies each
-//! change into the new one. When all members have upgraded and agree, one of them founds the log
+//! All nodes of that version have stopped, but each may have stored changes that the others lack.
+//! So an upgraded node keeps its old catalog, merges it with those of the others, and copies each
+//! change into the new one. When all members have contributed and agree, one of them founds the log
 //! from that copy. Each node erases its old catalog once it follows the log.
 
 mod conflicts;
@@ -13,7 +14,7 @@ use packhorse_catalog::legacy::{OldCatalog, Rank};
 use packhorse_catalog::{Command, Kind, LogPhase, Mode, hex, parse_hex};
 use packhorse_engine::command::{CatalogConflict, Refusal};
 use packhorse_engine::context::Context;
-use packhorse_engine::mail::{Due, NodeSession, REGISTRY, SessionRef};
+use packhorse_engine::mail::{Due, REGISTRY, SessionRef};
 use packhorse_engine::topology::Topology;
 use packhorse_lane::wire::{ClusterFrame, Definition, Wire};
 use packhorse_model::{BrokerId, SortedMap};
@@ -107,11 +108,11 @@ impl Legacy {
             .is_some_and(|old| old.is_deleted(Kind::Node, &hex(node)))
     }
 
-    pub(crate) fn insert(&mut self, cx: &mut Context, session: SessionRef, peer: NodeSession) {
+    pub(crate) fn insert(&mut self, cx: &mut Context, session: SessionRef, node: BrokerId) {
         if let Some(old) = &self.old
             && cx.mode() == Mode::Upgrading
         {
-            self.replication.insert(cx, old, session, peer);
+            self.replication.insert(cx, old, session, node);
         }
     }
 
@@ -296,7 +297,7 @@ fn awaited_nodes(cx: &Context, replication: &Replication) -> Vec<String> {
     let own = cx.storage.broker_id();
     let members = cx.catalog.state().members();
     members
-        .filter(|(node, _)| *node != own && !replication.has_upgraded(*node))
+        .filter(|(node, _)| *node != own && !replication.has_exchanged_with(*node))
         .map(|(_, name)| name.to_owned())
         .collect()
 }

@@ -4,7 +4,7 @@
 use super::send;
 use packhorse_catalog::Mode;
 use packhorse_engine::context::Context;
-use packhorse_engine::mail::{Body, NodeSession, PeersMail, SessionRef};
+use packhorse_engine::mail::{Body, PeersMail, SessionRef};
 use packhorse_lane::wire::{ClusterFrame, Progress};
 use packhorse_model::{BrokerId, SortedMap, SortedSet};
 
@@ -12,7 +12,7 @@ use packhorse_model::{BrokerId, SortedMap, SortedSet};
 /// and their lanes must work nevertheless.
 const SYNCHRONIZATION_MS: u64 = 3_000;
 
-/// The sessions with nodes whose release has a log.
+/// The progress of the node at the other end of each session.
 #[derive(Debug, Default)]
 pub(super) struct PeerProgress {
     peers: SortedMap<SessionRef, Peer>,
@@ -67,9 +67,9 @@ impl Peer {
 }
 
 impl PeerProgress {
-    pub(super) fn insert(&mut self, session: SessionRef, peer: NodeSession) {
+    pub(super) fn insert(&mut self, session: SessionRef, node: BrokerId) {
         let peer = Peer {
-            node: peer.node,
+            node,
             sent: None,
             received: None,
             stage: Stage::Unrelated,

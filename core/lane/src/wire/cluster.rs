@@ -1,4 +1,4 @@
-//! The frames that make a cluster one broker, from version 5 on: calls, the catalog and circuits.
+//! The frames that make a cluster one broker: calls, the catalog and circuits.
 
 use crate::{wire_enum, wire_struct};
 use alloc::string::String;
@@ -7,7 +7,7 @@ use bytes::Bytes;
 use packhorse_model::BrokerId;
 
 wire_enum! {
-    /// A frame between two nodes of a cluster.
+    /// A frame between two nodes of a cluster. The codes 7 and 8 are retired.
     pub enum ClusterFrame {
         /// The nodes that the sender can relay calls to. It replaces the previous list.
         1 => Neighbors(nodes: Vec<Neighbor>),
@@ -15,26 +15,22 @@ wire_enum! {
         2 => Call(call: Envelope),
         /// The response to a `Call`.
         3 => Response(response: Envelope),
-        /// Asks for the definitions after this position of the receiver's catalog, and for all
-        /// later changes.
+        /// Asks for the receiver's catalog of version 0.2.0, and for all later changes of it.
+        /// `after` is always 0.
         4 => Subscribe { after: u64 },
         /// The definitions up to a position. The next page follows the receiver's `Stored`.
         5 => Page { definitions: Vec<Definition>, through: u64, is_last: bool },
         /// The last `Page` is durable and in force.
         6 => Stored,
-        /// Asks for `Relayed` once the receiver's neighbors have stored its present catalog.
-        7 => Relay,
-        /// Answers `Relay`.
-        8 => Relayed,
         /// Asks the receiver to pass a segment on over its connection with this number.
         9 => Forward { connection: u64, circuit: u64, segment: Segment },
         /// A segment that the sender has got over its connection with this number.
         10 => Forwarded { connection: u64, circuit: u64, segment: Segment },
-        /// A message between the logs of two nodes, from version 7 on.
+        /// A message between the logs of two nodes.
         11 => Log(message: Bytes),
-        /// How far the sender has got in its log, from version 7 on.
+        /// How far the sender has got in its log.
         12 => Progress(progress: Progress),
-        /// Extends a lease without the log, from version 9 on.
+        /// Extends a lease without the log.
         13 => Lease(frame: LeaseFrame),
     }
 }

@@ -251,8 +251,6 @@ fn calls_and_catalog_records_keep_the_encoding_of_version_5() {
             is_last: true,
         },
         ClusterFrame::Stored,
-        ClusterFrame::Relay,
-        ClusterFrame::Relayed,
     ];
 
     let mut written = Vec::new();
@@ -261,7 +259,13 @@ fn calls_and_catalog_records_keep_the_encoding_of_version_5() {
         frame.write(&mut written);
         assert_eq!(Frame::read(&mut stream).unwrap().unwrap().0, frame);
     }
-    assert_eq!(written, VERSION_5);
+    assert_eq!([&written[..], stream].concat(), VERSION_5);
+
+    // The recording ends with the retired codes 7 and 8.
+    let (first, second) = stream.split_at(stream.len() / 2);
+    for mut retired in [first, second] {
+        assert!(Frame::read(&mut retired).is_err());
+    }
 }
 
 #[test]

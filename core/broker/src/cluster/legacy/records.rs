@@ -40,8 +40,8 @@ pub(super) fn copy(cx: &mut Context, old: &OldCatalog, keys: &Keys, user_source:
             continue;
         }
 
-        // An old node deletes without knowing what the others hold, so their messages survive. But
-        // those of an exclusive queue must not reach another client.
+        // Version 0.2.0 deleted without knowing what the other nodes held, so their messages survive.
+        // But those of an exclusive queue must not reach another client.
         let disposal = match kind {
             Kind::Queue if is_exclusive(cx, name) => Disposal::Discard,
             Kind::Subscription if old.is_explicit(*kind, name) => Disposal::DeadLetter,
@@ -99,7 +99,7 @@ pub(super) fn define(
 }
 
 /// Carries out a command on the old catalog if it only changes members, or registers queues and
-/// topics that are in use. The upgrade may depend on the former, and old nodes on the latter.
+/// topics that are in use. The upgrade may depend on the former, and other nodes on the latter.
 pub(super) fn execute(cx: &mut Context, old: &mut OldCatalog, command: &Command) -> bool {
     if !command
         .conditions

@@ -2,11 +2,11 @@
 //! `docs/formats/upgrade.md` describes the frames.
 
 use super::records;
-use crate::cluster::{framed, send};
+use crate::cluster::framed;
 use packhorse_catalog::legacy::{OldCatalog, Page};
 use packhorse_engine::context::Context;
-use packhorse_engine::mail::{Body, Due, NodeSession, PeersMail, SessionRef};
-use packhorse_lane::wire::{ClusterFrame, MIN_VERSION};
+use packhorse_engine::mail::{Body, Due, PeersMail, SessionRef};
+use packhorse_lane::wire::ClusterFrame;
 use packhorse_model::{BrokerId, SortedMap};
 use std::collections::VecDeque;
 
@@ -30,7 +30,7 @@ struct Waiter {
 /// The state of replication over one session, in both directions.
 #[derive(Debug)]
 struct Stream {
-    peer: NodeSession,
+    node: BrokerId,
     /// The position of this node's catalog when the session began.
     initial_position: u64,
     /// How much of this node's catalog the peer has stored, once it has answered a page.
@@ -39,8 +39,6 @@ struct Stream {
     in_flight: Option<u64>,
     /// A page from the peer that this node has merged, but not yet answered.
     received: Option<ReceivedPage>,
-    /// The peer has sent `Relay`, and waits until all neighbors have stored up to this position.
-    relaying: Option<u64>,
     /// This node has reached the end of the peer's catalog at least once in this session.
     has_caught_up: bool,
 }
@@ -102,7 +100,7 @@ impl Replication {
         cx: &mut Context,
         old: &OldCatalog,
         session: SessionRef,
-        peer: NodeSession,
+        node: BrokerId,
     ) {
         cx.send_when_durable(
             session.shard,
@@ -110,12 +108,11 @@ impl Replication {
         );
 
         let stream = Stream {
-            peer,
+            node,
             initial_position: old.position(),
             stored: None,
             in_flight: None,
             received: None,
-            relaying: None,
             has_caught_up: false,
         };
         self.streams.insert(session, stream);
@@ -132,13 +129,11 @@ impl Replication {
             .is_some_and(|stream| !stream.is_synchronized())
     }
 
-    /// Returns whether a node runs a release with a log, and has sent all that its old one wrote.
-    pub(super) fn has_upgraded(&self, node: BrokerId) -> bool {
-        self.streams.values().any(|stream| {
-            stream.peer.node == node
-                && stream.peer.version >= MIN_VERSION
-                && stream.is_synchronized()
-        })
+    /// Returns whether this node and `node` have exchanged their catalogs in a present session.
+    pub(super) fn has_exchanged_with(&self, node: BrokerId) -> bool {
+        self.streams
+            .values()
+            .any(|stream| stream.node == node && stream.is_synchronized())
     }
 
     pub(super) fn on_frame(
@@ -153,12 +148,10 @@ impl Replication {
         };
 
         match frame {
-            ClusterFrame::Subscribe { after }
+            ClusterFrame::Subscribe { .. }
                 if stream.stored.is_none() && stream.in_flight.is_none() =>
             {
-                // A position beyond the end means that this node was restored from a backup.
-                let after = if after > old.position() { 0 } else { after };
-                stream.send_page(cx, old, from, after);
+                stream.send_page(cx, old, from, 0);
             }
             ClusterFrame::Page {
                 definitions,
@@ -178,28 +171,15 @@ impl Replication {
                 }
             }
             ClusterFrame::Stored => stream.stored = stream.in_flight.take().or(stream.stored),
-            ClusterFrame::Relay => stream.relaying = Some(old.position()),
             _ => {}
         }
     }
 
     /// Sends the pages and answers that are due.
     pub(super) fn update(&mut self, cx: &mut Context, old: &OldCatalog, is_in_force: bool) {
-        let stored_by_all = self
-            .streams
-            .values()
-            .map(|stream| stream.stored)
-            .min()
-            .flatten();
-
         for (&session, stream) in self.streams.iter_mut() {
             if is_in_force {
                 stream.acknowledge_page(cx, session);
-            }
-
-            if stream.relaying.is_some() && stored_by_all >= stream.relaying {
-                stream.relaying = None;
-                send(cx, session, ClusterFrame::Relayed);
             }
 
             if let Some(stored) = stream.stored
