@@ -166,9 +166,9 @@ impl Lanes {
             }
             ServiceEvent::Timer(queue) => self.shared.visit_schedule.push(QueueId(queue)),
 
-            // A node of an older release asks for a home, and repeats that until it is upgraded.
-            ServiceEvent::Request(caller, _) => cx.respond(caller, Vec::new()),
-            ServiceEvent::Response { .. } | ServiceEvent::Decided { .. } => {}
+            ServiceEvent::Request(..)
+            | ServiceEvent::Response { .. }
+            | ServiceEvent::Decided { .. } => {}
         }
     }
 

@@ -16,7 +16,6 @@ pub(crate) use source::Holder;
 use crate::links::Broker;
 use bytes::Bytes;
 use merge::Browse;
-use packhorse_catalog::Mode;
 use packhorse_engine::context::Context;
 use packhorse_engine::error::Error;
 use packhorse_engine::mail::{Answer, Caller, LinkRef, Service, ServiceEvent};
@@ -79,8 +78,7 @@ impl Browsers {
             .selector
             .as_ref()
             .map(|selector| selector.text().to_owned());
-        // An older release does not know `OpenUnacquired`.
-        let opening = if options.skips_acquired && cx.mode() != Mode::Upgrading {
+        let opening = if options.skips_acquired {
             Request::OpenUnacquired {
                 cursor: cursor.clone(),
                 selector,

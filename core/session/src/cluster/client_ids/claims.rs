@@ -63,7 +63,6 @@ impl Claims {
     pub(super) fn on_event(&mut self, cx: &mut Context, table: &mut Table, event: ServiceEvent) {
         match event {
             ServiceEvent::Request(caller, payload) => {
-                // A node of an older release decides on its own ids until it is upgraded.
                 let response = match Request::decode(&payload) {
                     Ok(Request::Contest(contest)) => answer(cx, table, &contest),
                     Err(_) => Response::Free,

@@ -25,7 +25,7 @@ wire_enum! {
 }
 
 wire_enum! {
-    /// The codes 1 to 5 belong to releases without a log.
+    /// The codes 1 to 5 are retired.
     pub(super) enum Request {
         6 => Contest(contest: Contest),
     }

@@ -4,7 +4,6 @@ use super::search::Search;
 use super::start_records::needs_flush;
 use super::view::View;
 use super::wire::{Response, Standing};
-use packhorse_catalog::Mode;
 use packhorse_engine::mail::XaMode;
 use packhorse_model::BrokerId;
 
@@ -105,11 +104,10 @@ impl Knowledge {
         }
 
         // Before a vote, each node speaks only for itself: an earlier run may have dropped work.
-        // Older nodes cannot read that response.
         let is_lost = if begins {
             !self.lost_at.is_empty()
         } else {
-            self.lost_at.contains(&view.own) && view.mode != Mode::Upgrading
+            self.lost_at.contains(&view.own)
         };
 
         let response = match standing {

@@ -261,7 +261,7 @@ impl Search {
             };
             let user = &self.request.user;
             let is_admin = cx.access.role(user) == Some(Role::Admin);
-            let request = self.question(view, node, is_admin);
+            let request = self.question(node, is_admin);
 
             let call = XaCall {
                 request,
@@ -272,7 +272,7 @@ impl Search {
     }
 
     /// Builds the request that the current phase sends to a node.
-    pub(super) fn question(&self, view: &View, node: BrokerId, is_admin: bool) -> Request {
+    pub(super) fn question(&self, node: BrokerId, is_admin: bool) -> Request {
         let XaRequest {
             user, mode, query, ..
         } = &self.request;
@@ -282,9 +282,8 @@ impl Search {
             replays: *mode == XaMode::Replaying,
         };
 
-        // Older nodes store no starts.
         let begin = |client, xid: WireXid| {
-            if *mode == XaMode::Explicit || view.mode == Mode::Upgrading {
+            if *mode == XaMode::Explicit {
                 Request::Locate {
                     client,
                     xid,

@@ -137,7 +137,7 @@ impl<'a> Host<'a> {
     /// Returns the call that a search of this node sends to `to`.
     fn call(&self, search: &Search, to: usize) -> Call {
         let is_admin = true;
-        let kind = match search.question(self.view(), id(to), is_admin) {
+        let kind = match search.question(id(to), is_admin) {
             Request::Witness {
                 client, flushes, ..
             } => CallKind::Witness {
