@@ -333,7 +333,7 @@ impl Executor<'_> {
             return;
         }
 
-        let nodes = self.cx.retaining_nodes().into_iter();
+        let nodes = self.cx.members.others.keys().copied();
         record.unopened = nodes.map(|node| (node, subject.clone())).collect();
     }
 

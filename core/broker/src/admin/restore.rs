@@ -169,7 +169,7 @@ impl Executor<'_> {
     /// had fetched from this one.
     fn deletion_with_remote_part(&self, order: &Order<'_>) -> Option<u64> {
         let removal = order.request.removal?;
-        if self.cx.retaining_nodes().is_empty() {
+        if self.cx.members.others.is_empty() {
             return None;
         }
 

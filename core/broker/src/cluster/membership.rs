@@ -169,7 +169,6 @@ impl Membership {
                 relay: None,
                 incarnation: direct.incarnation,
             });
-            member.version = direct.version;
             member.advertised = self.known.advertised.get(&direct.node).cloned();
 
             member.is_synchronizing = match cx.mode() {

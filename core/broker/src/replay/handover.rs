@@ -144,7 +144,7 @@ impl Drain {
             calls.insert(id, Gather::begin(cx, id, Nodes::Only(&[*to]), &take));
         }
         if self.is_draining && !offers.is_empty() {
-            let nodes = cx.retaining_nodes();
+            let nodes = Vec::from_iter(cx.members.others.keys().copied());
             let standing = DrainCall(Request::Standing);
             calls.insert(
                 DRAIN,

@@ -5,7 +5,6 @@ use crate::command::{LogMember, LogReport};
 use crate::error::{Error, ErrorKind};
 use crate::mail::{Call, Caller, ClusterMail, MAX_CALL_BYTES, REGISTRY, Service};
 use packhorse_catalog::{Mode, hex};
-use packhorse_lane::wire::MIN_VERSION;
 use packhorse_model::BrokerId;
 
 impl Context {
@@ -74,16 +73,6 @@ impl Context {
             .values()
             .find(|member| member.path.is_none() || member.is_synchronizing)?;
         Some(&member.name)
-    }
-
-    /// Returns the other nodes, except those known to run a release without retention.
-    pub fn retaining_nodes(&self) -> Vec<BrokerId> {
-        let is_upgrading = self.mode() == Mode::Upgrading;
-        let members = self.members.others.iter();
-        members
-            .filter(|(_, member)| !is_upgrading || member.version >= MIN_VERSION)
-            .map(|(node, _)| *node)
-            .collect()
     }
 
     /// Returns the error for a definition that this node does not have. If another node may have

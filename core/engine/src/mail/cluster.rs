@@ -50,9 +50,7 @@ pub struct Member {
     /// How calls reach the node, or `None` while it is unreachable. Calls in progress may be lost
     /// whenever the path changes.
     pub path: Option<Path>,
-    /// The lane protocol of the session with the node, or 0 without one.
-    pub version: u16,
-    /// The log that the node reports over that session, or 0.
+    /// The log that the node reports over its session with this one, or 0.
     pub log_id: u64,
     /// The node reports over that session that it is not current.
     pub has_lapsed: bool,
@@ -220,8 +218,6 @@ pub struct NodeSession {
     /// The token from the node's handshake. It changes when the two nodes discard their shared
     /// state and start over.
     pub token: u64,
-    /// The lane protocol of the session.
-    pub version: u16,
 }
 
 /// What this node has learned about its cluster from the handshakes with other nodes.

@@ -63,8 +63,8 @@ pub(super) fn is_for_list(load: &LoadEntries) -> bool {
 /// Tells a queue whose deletion begins where a restore can take its fetched messages.
 pub(super) fn note_fetched(cx: &Context, queue: &mut Queue) {
     let mut nodes = Vec::new();
-    for node in cx.retaining_nodes() {
-        nodes.push((node, cx.members.others[&node].path.is_some()));
+    for (node, member) in cx.members.others.iter() {
+        nodes.push((*node, member.path.is_some()));
     }
 
     let has_home = Gate::wants_home(queue) || Gate::of(queue).is_some();

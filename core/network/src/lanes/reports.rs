@@ -498,7 +498,7 @@ impl Lanes {
         self.count_open_lanes(cx, survey);
         self.sum_traffic(cx, queues, survey);
 
-        if self.shared.draining && !cx.retaining_nodes().is_empty() {
+        if self.shared.draining && !cx.members.others.is_empty() {
             for list in queues.retained_lists(cx) {
                 survey.retained += list.history.messages + list.undo.messages;
             }

@@ -642,8 +642,6 @@ impl Peers {
                 node,
                 incarnation,
                 token: own_token ^ peer_token,
-
-                version: connection.version().min(VERSION),
             };
             cx.outbox.post(ClusterMail::Up(session, up).into());
             self.announce_members(cx);
