@@ -23,7 +23,7 @@ pub enum Mode {
     Single,
     /// The broker has a cluster's settings, but stays out of it. Commands apply to its own state.
     Alone,
-    /// The cluster has no log yet, because a member runs an older release.
+    /// The cluster has no log yet, because its nodes are merging their catalogs of version 0.2.0.
     Upgrading,
     /// Commands go through the log.
     Log,

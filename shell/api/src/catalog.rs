@@ -32,7 +32,7 @@ pub struct CatalogLog {
     pub has_majority: bool,
     /// Whether every acknowledged change is in force on this node.
     pub current: bool,
-    /// Whether there is no log yet, because a node runs an older release.
+    /// Whether there is no log yet, because the nodes are merging their catalogs of version 0.2.0.
     pub upgrading: bool,
     /// All nodes, including this one.
     pub members: Vec<LogMember>,

@@ -245,7 +245,7 @@ impl DeletionDriver<'_> {
             return self.fail(token, task, Failure::Missing);
         }
         if self.cx.mode() == Mode::Upgrading {
-            return self.give_up(token, task, "a node of the cluster runs an older release");
+            return self.give_up(token, task, "the cluster's upgrade is incomplete");
         }
         if !self.cx.is_current() {
             let why = "this node has not caught up with its cluster";

@@ -33,7 +33,7 @@ pub struct LogReport {
     pub has_majority: bool,
     /// Every acknowledged change is in force on this node.
     pub is_current: bool,
-    /// There is no log yet, because a member runs an older release.
+    /// There is no log yet, because the nodes are merging their catalogs of version 0.2.0.
     pub is_upgrading: bool,
     /// The members, including this node.
     pub members: Vec<LogMember>,

@@ -88,7 +88,7 @@ impl Bridges {
     }
 
     /// Returns the dynamic bridges that run on other nodes. They carry this node's topic messages
-    /// too. During an upgrade there are none, because an older node does not say when they connect.
+    /// too. During an upgrade there are none, because nodes announce them through the log.
     pub(super) fn remote(&self, cx: &Context) -> RemoteBridges {
         let mut elsewhere = RemoteBridges::default();
         if cx.mode() != Mode::Log {

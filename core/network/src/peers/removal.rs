@@ -147,7 +147,7 @@ impl Removal {
                 return Err(conflict("node-unreachable", detail));
             }
             [node] => {
-                check_versions(cx)?;
+                check_not_upgrading(cx)?;
                 self.asked.insert(id);
                 call(cx, node, id, &Request::Leave);
             }
@@ -195,11 +195,12 @@ fn waiting(obstacle: String) -> Reply {
     })
 }
 
-fn check_versions(cx: &Context) -> Result<(), Refusal> {
+/// A removal is recorded in the log, which an upgrading cluster does not have yet.
+fn check_not_upgrading(cx: &Context) -> Result<(), Refusal> {
     if cx.mode() != Mode::Upgrading {
         return Ok(());
     }
-    let detail = "a node runs an older release; upgrade it, or use `packhorse cluster drain` and `abandon-peer`".into();
+    let detail = "the cluster's upgrade is incomplete; finish it, or use `packhorse cluster drain` and `abandon-peer`".into();
     Err(conflict("node-outdated", detail))
 }
 

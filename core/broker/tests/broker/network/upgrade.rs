@@ -1,5 +1,4 @@
-//! Nodes that start with the catalog of version 0.2.0. `cargo xtask crash --upgrade` runs them beside
-//! that release itself.
+//! Nodes that start with the catalog of version 0.2.0.
 
 use super::{A, B, C, fresh};
 use crate::address_settings::{declaration, declare};
