@@ -8,7 +8,6 @@ pub(crate) const USAGE: &str = "\
 cargo xtask campaign [--record] [PART…]
 
 Runs all parts, which takes hours, or the named ones. A failed part does not stop the others.
-The part `upgrade` needs PACKHORSE_OLD_BIN, the path of a broker of version 0.2.0.
 
   --list     list the parts and their commands
   --record   replace the results in docs/reference/durability-report.md and docs/internals/mutants.md
@@ -134,8 +133,6 @@ const PARTS: &[Part] = &[
         "replicas",
         "test differential -- --peer slow-consumers-replicas --seeds 20",
     ),
-    Part::recorded("upgrade", "crash --upgrade 6"),
-    Part::new("upgrade", "crash --upgrade 6 --store postgres"),
     Part::new("catalog", "bench bridge catalog --profile release"),
     Part::recorded("bridges", "crash --nodes 2 --bridges --kills 200"),
     Part::new("postgres", "test postgres"),

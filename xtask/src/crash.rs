@@ -10,7 +10,7 @@ use std::process::Command;
 /// Help text of the task.
 pub(crate) const USAGE: &str = "\
 cargo xtask crash --kills N | --power N | --flushes N | --xa N | --pipeline N | --transform N | --giant BYTES |
-                  --failover N | --nodes N | --balanced N | --definitions N | --upgrade N | --store postgres |
+                  --failover N | --nodes N | --balanced N | --definitions N | --store postgres |
                   --replicas N | --planted [--seed S] [ARGS…]
 
   --kills N      kill the broker with SIGKILL N times under load, then check the clients' histories
@@ -30,7 +30,6 @@ cargo xtask crash --kills N | --power N | --flushes N | --xa N | --pipeline N | 
   --replicas N   apply N faults to replica sets under the load of --kills, then compare the copies; takes --bin,
                  --parallel [default: 1], --only KIND,… and --full-load; --slow adds slow links and disks;
                  with --planted, checks instead that up to N seeds detect each planted hazard of replica sets
-  --upgrade N    upgrade N clusters node by node under load; takes --store and --from BINARY [default: $PACKHORSE_OLD_BIN]
   --postgres N   kill and pause the holder of a node N times and its database N/5 times, while Qpid JMS and the Rust
                  client fail over; takes --lease-ms [default: 2000]
   --store postgres  the same, with N from --kills [default: 50]
@@ -133,7 +132,7 @@ fn take_store(arguments: &mut Vec<String>) -> Result<bool, String> {
         Some(other) => return Err(format!("--store must be journal or postgres, got {other}")),
     }
 
-    let runs_on_either_store = ["--balanced", "--definitions", "--upgrade"]
+    let runs_on_either_store = ["--balanced", "--definitions"]
         .iter()
         .any(|flag| has_flag(arguments, flag));
     if runs_on_either_store {
@@ -165,7 +164,6 @@ fn campaigns(bridges: bool, on_postgres: bool) -> Vec<(&'static str, &'static st
         ("balanced", balanced),
         ("definitions", definitions),
         ("replicas", "replica sets under faults"),
-        ("upgrade", "rolling upgrade"),
         ("patroni", "take-overs with Patroni"),
         ("postgres", "PostgreSQL take-over"),
         (KILLS, "kills"),

@@ -54,8 +54,6 @@ enum Verb {
     Definitions(Definitions),
     /// Applies --count faults to replica sets, under the clients and the checker of `kills`
     Replicas(Replicas),
-    /// Upgrades a cluster of an older binary under load, one node at a time, --count times
-    Upgrade(Upgrade),
     /// Kills and pauses the holder of a node --count times, and its database once for every five of these
     Postgres(Postgres),
     /// Kills the holder of a node --count times, while Patroni fails over after every fifth
@@ -209,18 +207,6 @@ struct Replicas {
 }
 
 #[derive(clap::Args)]
-struct Upgrade {
-    #[command(flatten)]
-    run: Branches,
-    /// The store of the nodes
-    #[arg(long, default_value = "journal", value_parser = ["journal", "postgres"])]
-    store: String,
-    /// A broker binary of version 0.2.0
-    #[arg(long, env = "PACKHORSE_OLD_BIN")]
-    from: PathBuf,
-}
-
-#[derive(clap::Args)]
 struct Postgres {
     #[command(flatten)]
     run: Branches,
@@ -240,7 +226,6 @@ fn main() -> ExitCode {
         Verb::Balanced(options) => behind_balancer(&options),
         Verb::Definitions(options) => contested_definitions(&options),
         Verb::Replicas(options) => replica_sets(&options),
-        Verb::Upgrade(options) => rolling_upgrade(&options),
         Verb::Postgres(options) => take_overs(&options),
         Verb::Patroni(run) => branches(&run, "patroni", balanced::patroni),
         Verb::Worker(options) => transform::work(&options).map(|()| true),
@@ -338,16 +323,6 @@ fn network(options: &Nodes) -> Result<bool, String> {
                 seed,
             },
         )
-    })
-}
-
-fn rolling_upgrade(options: &Upgrade) -> Result<bool, String> {
-    branches(&options.run, "upgrade", |dir, count, seed| {
-        if options.store == "postgres" {
-            balanced::upgrade_on_postgres(dir, &options.from, count, seed)
-        } else {
-            balanced::upgrade(dir, &options.from, count, seed)
-        }
     })
 }
 

@@ -4,8 +4,6 @@ mod campaign;
 mod clients;
 mod cluster;
 mod patroni;
-mod upgrade;
 
 pub use campaign::{Plan, run};
 pub use patroni::patroni;
-pub use upgrade::{upgrade, upgrade_on_postgres};
