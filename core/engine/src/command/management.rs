@@ -57,8 +57,6 @@ pub enum ManagementReply {
 pub enum NoResponse {
     /// There is no connection to the node.
     Unreachable,
-    /// The node runs a version that takes no requests.
-    Legacy,
     /// The node has too many open requests.
     Busy,
     /// The request exceeds [`MAX_MANAGEMENT_BYTES`].

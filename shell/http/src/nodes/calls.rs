@@ -234,7 +234,6 @@ fn read_answer(node: String, result: Result<Bytes, NoResponse>, is_read: bool) -
         },
         Err(_) if node == UNNAMED => "cannot be asked before this node has joined its cluster",
         Err(NoResponse::Unreachable) => "is unreachable",
-        Err(NoResponse::Legacy) => "runs an older version and must be asked directly",
         Err(NoResponse::Busy) => "has too many requests of other nodes",
         Err(NoResponse::TooLarge) => {
             &format!("takes at most {MAX_MANAGEMENT_BYTES} bytes from another node")
