@@ -4,7 +4,7 @@ use super::Env;
 use super::matching::NO_SELECTOR;
 use super::pairing::Pairing;
 use super::queue_lanes::QueueLanes;
-use packhorse_queue::{Interleaving, Queue};
+use packhorse_queue::Interleaving;
 
 /// How long a node's consumers may take to reconnect before its messages join another node's
 /// backlog.
