@@ -34,8 +34,8 @@ use packhorse_engine::command::{
 };
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{
-    AGENT_COMMANDS, AdminMail, Body, ClusterMail, CommandStep, DefinitionsMail, PeersMail,
-    Principal, REGISTRY, ROLLBACK_COMMANDS, Receipt, RemovalIntent, ReplayMail, ReportAs,
+    AGENT_COMMANDS, AdminMail, Body, CommandStep, DefinitionsMail, PeersMail, Principal, REGISTRY,
+    ROLLBACK_COMMANDS, Receipt, RemovalIntent, ReplayMail, ReportAs, TargetMail,
 };
 use packhorse_engine::queues::QueueSet;
 use packhorse_engine::retained::Asker;
@@ -280,37 +280,7 @@ impl Executor<'_> {
             Command::As { user, command } => (user, *command),
             command => (Principal::System, command),
         };
-        match command {
-            Command::Messages {
-                command:
-                    MessageCommand::ByOperator {
-                        command,
-                        is_permanent,
-                    },
-                ..
-            } => return self.run_by_operator(id, user, *command, is_permanent, Default::default()),
-            Command::Messages {
-                command:
-                    MessageCommand::ByOperatorWithin {
-                        command,
-                        is_permanent,
-                        limits,
-                    },
-                ..
-            } => return self.run_by_operator(id, user, *command, is_permanent, limits),
-            _ => {}
-        }
-
         self.authorize(&user, &command)?;
-
-        // These also reach deleted queues, which only their own shard knows.
-        if let Command::Messages {
-            command: MessageCommand::Retained(command),
-            ..
-        } = command
-        {
-            return self.run_retained(id, user, command);
-        }
 
         if self.admin.stopping && is_refused_during_shutdown(&command) {
             return Err(stopping(None));
@@ -356,10 +326,13 @@ impl Executor<'_> {
                 ))
             }
 
-            Command::Network(NetworkCommand::Catalog) => {
-                self.continue_on(REGISTRY, ClusterMail::Report(id).into())
-            }
-            Command::Network(NetworkCommand::Management(command)) => {
+            Command::ByOperator {
+                command,
+                is_permanent,
+                limits,
+            } => self.run_by_operator(id, user, *command, is_permanent, limits),
+
+            Command::Management(command) => {
                 self.admin.management.run(self.cx, id, command);
                 Ok(None)
             }
@@ -374,7 +347,19 @@ impl Executor<'_> {
                 Ok(None)
             }
 
+            // Right after a start, a shard may not have reported the sizes of its subscriptions,
+            // which would then look empty. Send the command through that shard and back, and try
+            // again.
+            Command::Topics(_) | Command::Routing(_)
+                if let Some(shard) = self.queues.topics().silent_shard() =>
+            {
+                let command = Box::new(command);
+                let again = Box::new(CommandStep::Run(Command::As { user, command }).of(id));
+                self.continue_on(shard, TargetMail::Forward(REGISTRY, again).into())
+            }
             Command::Topics(command) => self.run_topic_command(id, &user, command),
+            Command::Routing(command) => self.run_routing_command(id, &user, command),
+
             Command::QueueList { after, limit } => {
                 Ok(Some(self.list_queues(&user, after.as_deref(), limit)))
             }
@@ -397,10 +382,8 @@ impl Executor<'_> {
             ))),
             Command::TxLocals { limit } => Ok(Some(Reply::Transactions(self.list_locals(limit)))),
 
-            Command::Messages {
-                queue,
-                command: MessageCommand::Replay(command),
-            } => self.run_replay_command(id, user, queue, command),
+            Command::Retained(command) => self.run_retained(id, user, command),
+            Command::Replay { queue, command } => self.run_replay_command(id, user, queue, command),
             Command::Messages { queue, command } => {
                 self.on_message_command(id, &user, queue, command)
             }
@@ -434,7 +417,7 @@ impl Executor<'_> {
         let here = self.cx.shard();
         Ok(match command {
             Command::As { .. } | Command::Status | Command::Blocked | Command::Clients(_) => here,
-            Command::Network(NetworkCommand::Management(_)) => REGISTRY,
+            Command::ByOperator { .. } | Command::Management(_) => REGISTRY,
             Command::Settings(SettingsCommand::Update { name, .. })
             | Command::QueueChange { name, .. }
                 if self.is_shared(self.find(name)?) =>
@@ -451,11 +434,10 @@ impl Executor<'_> {
             Command::QueuePut { .. } | Command::Settings(SettingsCommand::Declare { .. }) => {
                 REGISTRY
             }
-            Command::Topics(_) | Command::Publish { .. } => REGISTRY,
-            Command::Messages {
-                command: MessageCommand::Replay(_),
-                ..
-            } => REGISTRY,
+            Command::Topics(_) | Command::Routing(_) | Command::Publish { .. } => REGISTRY,
+            Command::Replay { .. } => REGISTRY,
+            // These also reach deleted queues, so `run_retained` finds the shard by the queue's id.
+            Command::Retained(_) => here,
             Command::TxPart { queue, .. } => self.cx.outbox.owner(*queue),
 
             // An insert creates a missing queue, and any shard can request that.

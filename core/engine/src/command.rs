@@ -79,6 +79,16 @@ pub enum Command {
         /// One of the `Queue…` commands.
         command: Box<Command>,
     },
+    /// Runs a purge, or a deletion of messages, a queue, a topic or a subscription, and keeps what
+    /// it removes for the queue's `undo_ms`. Answered as `command` is.
+    ByOperator {
+        /// The purge or the deletion.
+        command: Box<Command>,
+        /// Nothing is kept, not even by retention.
+        is_permanent: bool,
+        /// What the command must leave.
+        limits: RemovalLimits,
+    },
     /// Reports the shard's statistics (per shard). Answered by [`Reply::Shard`].
     Status,
     /// Lists blocked producers (per shard). Answered by [`Reply::Blocked`].
@@ -160,6 +170,15 @@ pub enum Command {
         /// What to do.
         command: MessageCommand,
     },
+    /// Lists, searches or erases retained messages. Answered by [`Reply::Retained`].
+    Retained(RetainedCommand),
+    /// Brings retained messages back. Answered by [`Reply::Replay`].
+    Replay {
+        /// The queue's name. Empty in a command about the jobs or removals of all queues.
+        queue: String,
+        /// What to do.
+        command: ReplayCommand,
+    },
     /// Asks which of these queues are paused (per shard). Answered by [`Reply::Paused`].
     QueuesPaused(Vec<QueueId>),
     /// Lists the dead-letter and expiry queues that have messages (per shard). Answered by
@@ -214,8 +233,25 @@ pub enum Command {
     },
     /// A command about topics or subscriptions. Answered by [`Reply::Topics`].
     Topics(TopicCommand),
+    /// A command about forwarding rules, exchanges, virtual hosts or policies. Answered by
+    /// [`Reply::Routing`].
+    Routing(RoutingCommand),
     /// A command about bridges, lanes or the cluster. Answered by [`Reply::Network`].
     Network(NetworkCommand),
+    /// A step of a management request between two nodes. Answered by [`Reply::Management`].
+    Management(ManagementCommand),
+}
+
+impl Command {
+    /// Wraps a purge or a deletion in [`Command::ByOperator`], without limits.
+    #[must_use]
+    pub fn by_operator(self, is_permanent: bool) -> Command {
+        Command::ByOperator {
+            command: Box::new(self),
+            is_permanent,
+            limits: RemovalLimits::default(),
+        }
+    }
 }
 
 /// The settings that an operator gives a queue. `None` means the default.
@@ -280,6 +316,10 @@ pub enum Reply {
     Rules(Vec<AddressRule>),
     /// The reply to [`Command::Messages`].
     Messages(MessageReply),
+    /// The reply to [`Command::Retained`].
+    Retained(RetainedReply),
+    /// The reply to [`Command::Replay`].
+    Replay(ReplayReply),
     /// Queues that are paused.
     Paused(Vec<QueueId>),
     /// Connections, sessions or links.
@@ -297,8 +337,12 @@ pub enum Reply {
     },
     /// The reply to [`Command::Topics`].
     Topics(TopicReply),
+    /// The reply to [`Command::Routing`].
+    Routing(RoutingReply),
     /// The reply to [`Command::Network`].
     Network(NetworkReply),
+    /// The reply to [`Command::Management`].
+    Management(ManagementReply),
     /// The command was refused.
     Refused(Refusal),
 }

@@ -8,9 +8,7 @@ use crate::request::{ApiRequest, next_cursor};
 use axum::Json;
 use axum::extract::State;
 use packhorse_api::routing::{Forward, ForwardArguments, ForwardPage};
-use packhorse_broker::{
-    Command, ForwardingRule, Reply, RoutingCommand, RoutingReply, TopicCommand, TopicReply,
-};
+use packhorse_broker::{Command, ForwardingRule, Reply, RoutingCommand, RoutingReply};
 
 impl Arguments for ForwardArguments {
     const RULES: &[(&str, &str)] = &[
@@ -43,7 +41,7 @@ pub(crate) fn shape(rule: ForwardingRule) -> Forward {
 
 /// Runs a routing command without checking any user's rights.
 pub(crate) async fn ask(app: &App, command: RoutingCommand) -> Result<RoutingReply, Problem> {
-    let command = Command::Topics(TopicCommand::Routing(command));
+    let command = Command::Routing(command);
     routing_reply(app.ask(command).await?)
 }
 
@@ -53,13 +51,13 @@ pub(crate) async fn ask_as(
     caller: &Caller,
     command: RoutingCommand,
 ) -> Result<RoutingReply, Problem> {
-    let command = Command::Topics(TopicCommand::Routing(command));
+    let command = Command::Routing(command);
     routing_reply(app.ask(caller.command(command)).await?)
 }
 
 fn routing_reply(reply: Reply) -> Result<RoutingReply, Problem> {
     match reply {
-        Reply::Topics(TopicReply::Routing(reply)) => Ok(reply),
+        Reply::Routing(reply) => Ok(reply),
         other => Err(refusal(other)),
     }
 }

@@ -22,7 +22,6 @@ use packhorse_access::{Principal, Role};
 use packhorse_api::impact::Impact;
 use packhorse_broker::{
     Command, PolicyReply, PreviewSlice, ProposedChange, Reply, RoutingReply, SettingsCommand,
-    TopicReply,
 };
 use packhorse_model::ShardId;
 use std::sync::Arc;
@@ -179,9 +178,7 @@ async fn next_slice(
     };
 
     match app.gateway.ask(cursor.shard, command).await? {
-        Reply::Topics(TopicReply::Routing(RoutingReply::Policies(PolicyReply::Preview(slice)))) => {
-            Ok(slice)
-        }
+        Reply::Routing(RoutingReply::Policies(PolicyReply::Preview(slice))) => Ok(slice),
         other => Err(refusal(other)),
     }
 }

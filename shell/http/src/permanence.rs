@@ -29,6 +29,10 @@ impl Permanence {
         if app.node.accounts().is_none() {
             return removal;
         }
-        removal.by_operator_within(self.permanent, bounds.limits.clone())
+        Command::ByOperator {
+            command: Box::new(removal),
+            is_permanent: self.permanent,
+            limits: bounds.limits.clone(),
+        }
     }
 }

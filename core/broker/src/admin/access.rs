@@ -24,7 +24,9 @@ impl Executor<'_> {
         let need_target = |address: &str| self.need_target(user, address);
         let checked = match command {
             // These check their rights once they have found the destination.
-            Command::Topics(_) | Command::Publish { .. } => Ok(()),
+            Command::Topics(_) | Command::Routing(_) | Command::Publish { .. } => Ok(()),
+            // These check their rights once they know what they act on.
+            Command::ByOperator { .. } | Command::Retained(_) | Command::Replay { .. } => Ok(()),
             Command::QueueList { .. } | Command::DeadLetterQueues => Ok(()),
             Command::Messages { queue, command } => self.authorize_messages(user, queue, command),
             Command::QueueGet { name } if self.is_visible(user, resolve(name)?.as_str()) => Ok(()),
@@ -72,6 +74,7 @@ impl Executor<'_> {
                 Command::Messages { command, .. } => {
                     closure != Closure::Leaving || matches!(command, MessageCommand::Insert(_))
                 }
+                Command::Retained(_) | Command::Replay { .. } => closure != Closure::Leaving,
                 Command::Publish { .. } => true,
                 _ => false,
             };

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use packhorse_catalog::Mode;
 use packhorse_engine::command::{
-    MAX_MANAGEMENT_BYTES, ManagementCommand, ManagementReply, NetworkReply, NoResponse, Reply,
+    MAX_MANAGEMENT_BYTES, ManagementCommand, ManagementReply, NoResponse, Reply,
 };
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{CallError, Caller, MAX_CALL_BYTES, Service, ServiceEvent, hex};
@@ -137,8 +137,7 @@ impl Management {
 }
 
 fn reply(cx: &mut Context, id: u64, reply: ManagementReply) {
-    cx.outbox
-        .reply(id, Reply::Network(NetworkReply::Management(reply)));
+    cx.outbox.reply(id, Reply::Management(reply));
 }
 
 /// Returns the other nodes by name. A node whose name is empty or ambiguous is listed by its broker

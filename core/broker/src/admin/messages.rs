@@ -46,7 +46,6 @@ impl Executor<'_> {
 
         let queue = self.local_queue(&name)?.id();
         match command {
-            MessageCommand::Retained(_) => unreachable!("Executor::execute runs these"),
             MessageCommand::Scan(scan) => self.scan(id, &name, &scan, Purpose::Scan),
             MessageCommand::Explain(sequence) => self.explain(id, &name, sequence),
             MessageCommand::Remove { queue: scanned, .. } if scanned != queue => Err(
@@ -78,11 +77,6 @@ impl Executor<'_> {
                 Ok(Some(Reply::Messages(MessageReply::Purging(
                     purged.flatten(),
                 ))))
-            }
-            MessageCommand::Replay(_)
-            | MessageCommand::ByOperator { .. }
-            | MessageCommand::ByOperatorWithin { .. } => {
-                unreachable!("these run on the registry")
             }
             MessageCommand::Pause(paused) => {
                 self.queues.operator(self.cx).set_paused(queue, paused);
@@ -147,12 +141,6 @@ impl Executor<'_> {
             && self.cx.access.role(user) != Some(Role::Viewer);
 
         match command {
-            // These check their rights on the shard that has the messages.
-            MessageCommand::Retained(_) => Ok(()),
-            // These check their rights once they know what they act on.
-            MessageCommand::Replay(_)
-            | MessageCommand::ByOperator { .. }
-            | MessageCommand::ByOperatorWithin { .. } => Ok(()),
             MessageCommand::Explain(None)
                 if self.is_visible(user, self.topology.queue_name(queue)?.as_str()) =>
             {

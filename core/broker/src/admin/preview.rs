@@ -5,7 +5,7 @@ use super::{Executor, Step};
 use packhorse_access::Right;
 use packhorse_engine::command::{
     MessageVolume, PolicyReply, PreviewSlice, ProposedChange, QueuePreview, Refusal, RefusalKind,
-    Reply, RoutingReply, SettingPreview, TopicReply,
+    Reply, RoutingReply, SettingPreview,
 };
 use packhorse_engine::mail::Principal;
 use packhorse_engine::retained::ListReport;
@@ -56,7 +56,7 @@ impl Executor<'_> {
         }
 
         let reply = RoutingReply::Policies(PolicyReply::Preview(slice));
-        Ok(Some(Reply::Topics(TopicReply::Routing(reply))))
+        Ok(Some(Reply::Routing(reply)))
     }
 
     /// Revises a queue for an update of its own settings, unless another shard has it.

@@ -10,7 +10,7 @@ use packhorse_engine::command::{
     TopicCommand,
 };
 use packhorse_engine::mail::{
-    CommandStep, Principal, QueueDefinition, REGISTRY, RemovalIntent, ReplayMail, UndoRecord,
+    CommandStep, Principal, QueueDefinition, RemovalIntent, ReplayMail, UndoRecord,
 };
 use packhorse_engine::retained::{Keep, Remover};
 use packhorse_lane::wire::Wire;
@@ -20,7 +20,7 @@ use packhorse_model::{QueueId, QueueKind};
 const MAX_UNDO_RECORD_BYTES: usize = 2 << 20;
 
 impl Executor<'_> {
-    /// Runs a command that [`Command::by_operator`] or [`Command::by_operator_within`] has wrapped.
+    /// Registry only: runs the purge or the deletion in a [`Command::ByOperator`].
     pub(super) fn run_by_operator(
         &mut self,
         id: u64,
@@ -29,13 +29,6 @@ impl Executor<'_> {
         is_permanent: bool,
         limits: RemovalLimits,
     ) -> Step {
-        if self.cx.shard() != REGISTRY {
-            let command = Box::new(command.by_operator_within(is_permanent, limits));
-            return self.continue_on(
-                REGISTRY,
-                CommandStep::Run(Command::As { user, command }).of(id),
-            );
-        }
         if !is_discard(&command) {
             return Err(invalid(
                 "invalid-command",
@@ -56,9 +49,7 @@ impl Executor<'_> {
     fn deleted_by(&self, user: &Principal, command: &Command) -> Option<QueueId> {
         match command {
             Command::QueueDelete { name, .. }
-            | Command::Topics(TopicCommand::Routing(RoutingCommand::QueueDelete {
-                name, ..
-            })) => self.find(name).ok(),
+            | Command::Routing(RoutingCommand::QueueDelete { name, .. }) => self.find(name).ok(),
             Command::Topics(TopicCommand::Delete { name, .. }) => {
                 self.topic_id(&self.topic_name(name).ok()?)
             }
@@ -189,12 +180,9 @@ fn is_discard(command: &Command) -> bool {
         Command::QueuePurge { .. }
             | Command::QueueDelete { .. }
             | Command::Topics(
-                TopicCommand::Delete { .. }
-                    | TopicCommand::SubscriptionDelete { .. }
-                    | TopicCommand::Routing(
-                        RoutingCommand::QueuePurge(_) | RoutingCommand::QueueDelete { .. }
-                    )
+                TopicCommand::Delete { .. } | TopicCommand::SubscriptionDelete { .. }
             )
+            | Command::Routing(RoutingCommand::QueuePurge(_) | RoutingCommand::QueueDelete { .. })
             | Command::Messages {
                 command: MessageCommand::Remove {
                     removal: Removal::Delete,

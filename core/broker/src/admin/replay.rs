@@ -7,7 +7,7 @@ use crate::replay::{
 };
 use packhorse_access::{Right, Role};
 use packhorse_engine::command::{
-    Command, MessageReply, Refusal, ReplayCommand, ReplayReply, ReplayRequest, Reply,
+    Command, Refusal, ReplayCommand, ReplayReply, ReplayRequest, Reply,
 };
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{
@@ -507,7 +507,7 @@ impl Executor<'_> {
 }
 
 fn reply(reply: ReplayReply) -> Step {
-    Ok(Some(Reply::Messages(MessageReply::Replay(reply))))
+    Ok(Some(Reply::Replay(reply)))
 }
 
 /// Returns the sequence numbers of a request in ascending order.

@@ -4,8 +4,8 @@ use super::{Executor, Step};
 use packhorse_access::Right;
 use packhorse_content::replay::remove_origin;
 use packhorse_engine::command::{
-    Command, MessageReply, MessageReport, Reply, RetainedCommand, RetainedRange, RetainedReply,
-    RetainedReport, RetainedSlice, RetentionReport,
+    Command, MessageReport, Reply, RetainedCommand, RetainedRange, RetainedReply, RetainedReport,
+    RetainedSlice, RetentionReport,
 };
 use packhorse_engine::mail::{CommandStep, HandedOver, Principal};
 use packhorse_engine::retained::{
@@ -219,5 +219,5 @@ impl Executor<'_> {
 }
 
 fn reply(reply: RetainedReply) -> Step {
-    Ok(Some(Reply::Messages(MessageReply::Retained(reply))))
+    Ok(Some(Reply::Retained(reply)))
 }

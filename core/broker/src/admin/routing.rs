@@ -8,8 +8,7 @@ use packhorse_catalog::{Command, Condition, Disposal, ExchangeBinding, Key, Kind
 use packhorse_content::table::{Properties, Table};
 use packhorse_engine::command::{
     self, BindingDefinition, ExchangeDefinition, ForwardingRule, ImportPlan, PolicyCommand,
-    QueueDeclaration, Refusal, Reply, RoutingCommand, RoutingReply, TopicCommand, TopicReply,
-    VirtualHost,
+    QueueDeclaration, Refusal, Reply, RoutingCommand, RoutingReply, VirtualHost,
 };
 use packhorse_engine::context::Context;
 use packhorse_engine::error::{Error, ErrorKind};
@@ -30,7 +29,7 @@ const MAX_HOSTS: usize = 10_000;
 type Prepared = Result<(RouteChange, RoutingReply), Refusal>;
 
 fn wrap(reply: RoutingReply) -> Reply {
-    Reply::Topics(TopicReply::Routing(reply))
+    Reply::Routing(reply)
 }
 
 fn reply_mail(id: u64, reply: Reply) -> Due {
@@ -41,7 +40,7 @@ fn reply_mail(id: u64, reply: Reply) -> Due {
 fn retry_mail(id: u64, user: &Principal, routing: RoutingCommand) -> Body {
     let command = command::Command::As {
         user: user.clone(),
-        command: Box::new(command::Command::Topics(TopicCommand::Routing(routing))),
+        command: Box::new(command::Command::Routing(routing)),
     };
     CommandStep::Run(command).of(id)
 }

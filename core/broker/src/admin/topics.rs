@@ -31,20 +31,6 @@ impl Executor<'_> {
         user: &Principal,
         command: TopicCommand,
     ) -> Step {
-        // Right after a start, a shard may not have reported the sizes of its subscriptions, which
-        // would then look empty. Send the command through that shard and back, and try again.
-        if let Some(shard) = self.queues.topics().silent_shard() {
-            let command = Command::As {
-                user: user.clone(),
-                command: Box::new(Command::Topics(command)),
-            };
-            let again = Box::new(CommandStep::Run(command).of(id));
-            self.cx
-                .outbox
-                .send(shard, TargetMail::Forward(REGISTRY, again).into());
-            return Ok(None);
-        }
-
         match command {
             TopicCommand::List { after, limit } => {
                 let all = self.topology.directory().topics(after.as_deref());
@@ -97,7 +83,6 @@ impl Executor<'_> {
             TopicCommand::SubscriptionDelete { name, force } => {
                 self.delete_subscription(id, user, &name, force)
             }
-            TopicCommand::Routing(command) => self.run_routing_command(id, user, command),
             TopicCommand::Totals(limit) => reply(TopicReply::Totals(self.topic_totals(limit))),
             _ => unreachable!("every TopicCommand has an arm"),
         }

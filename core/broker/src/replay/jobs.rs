@@ -2,9 +2,7 @@
 
 use super::job::ReplayJob;
 
-use packhorse_engine::command::{
-    MessageReply, Refusal, ReplayReply, ReplayReport, Reply, conflict,
-};
+use packhorse_engine::command::{Refusal, ReplayReply, ReplayReport, Reply, conflict};
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{
     Body, CommandStep, JobEnd, JobFilter, JobKind, JobRecord, PeersMail, ReplayMail, Service,
@@ -152,9 +150,9 @@ impl Jobs {
 
         if job.is_settled() {
             for (command, _) in self.commands.extract_if(.., |_, awaited| *awaited == id) {
-                let reply = MessageReply::Replay(ReplayReply::Job(Box::new(job.report(cx))));
+                let reply = ReplayReply::Job(Box::new(job.report(cx)));
                 cx.outbox
-                    .post(CommandStep::Reply(Reply::Messages(reply)).of(command));
+                    .post(CommandStep::Reply(Reply::Replay(reply)).of(command));
             }
         }
         if job.is_finished() && !was_finished && job.record().target.is_some() {

@@ -4,7 +4,7 @@ use crate::permissions::{run_as, users};
 use crate::stomp::{drain, sends};
 use crate::world::{Msg, World, each, number};
 use packhorse_broker::{
-    Command, ForwardingRule, OnFull, QueueLimits, QueuePatch, Reply, RoutingCommand, TopicCommand,
+    Command, ForwardingRule, OnFull, QueueLimits, QueuePatch, Reply, RoutingCommand,
 };
 
 /// Defines `FROM + TO...`, which copies, or `FROM > TO...`, which redirects. ` if SELECTOR` may
@@ -18,7 +18,7 @@ pub(crate) fn rule(text: &str) -> Command {
         Some(selector.into()),
     );
     (rule.from, rule.redirect, rule.to) = (words[0].clone(), words[1] == ">", words[2..].to_vec());
-    Command::Topics(TopicCommand::Routing(RoutingCommand::RulePut(rule)))
+    Command::Routing(RoutingCommand::RulePut(rule))
 }
 
 fn define(world: &mut World, text: &str) {
@@ -72,8 +72,8 @@ fn rules_copy_redirect_chain_and_survive_a_restart() {
         );
         subscriber.expect(world, "", "1, 2, 3");
 
-        world.ask(Command::Topics(TopicCommand::Routing(
-            RoutingCommand::RuleDelete("to-audit".into()),
+        world.ask(Command::Routing(RoutingCommand::RuleDelete(
+            "to-audit".into(),
         )));
         c.expect(world, "SEND destination:q|4", "");
 

@@ -11,14 +11,14 @@ use crate::amqp091::virtual_hosts::put_host;
 use crate::world::{World, each};
 use packhorse_broker::{
     Argument, Command, PolicyCommand, PolicyDefinition, PolicyId, PolicyReply, Reply,
-    RoutingCommand, RoutingReply, SettingsCommand, SettingsReport, TopicCommand, TopicReply,
+    RoutingCommand, RoutingReply, SettingsCommand, SettingsReport,
 };
 
 const TO_DLX: &str = "dead-letter-exchange=dlx";
 const DLX: &str = "exchange dlx fanout; queue dead; bind dlx dead -";
 
 fn command(command: PolicyCommand) -> Command {
-    Command::Topics(TopicCommand::Routing(RoutingCommand::Policies(command)))
+    Command::Routing(RoutingCommand::Policies(command))
 }
 
 /// Reads `NAME PATTERN KEY=VALUE...`. A pattern that begins with `~` is a regular expression.
@@ -60,7 +60,7 @@ pub(crate) fn deletion(text: &str) -> Command {
 #[track_caller]
 fn ask(world: &mut World, command: Command) -> PolicyReply {
     match world.ask(command) {
-        Reply::Topics(TopicReply::Routing(RoutingReply::Policies(reply))) => reply,
+        Reply::Routing(RoutingReply::Policies(reply)) => reply,
         other => panic!("{other:?}"),
     }
 }
@@ -246,7 +246,7 @@ fn a_policy_stays_in_its_virtual_host_and_ends_with_it() {
         assert_eq!(limits(world), [Some(1), Some(2), Some(3)]);
 
         let delete_host = RoutingCommand::HostDelete("a".into());
-        world.ask(Command::Topics(TopicCommand::Routing(delete_host)));
+        world.ask(Command::Routing(delete_host));
         world.ask(put_host("a", None));
         assert_eq!(limits(world), [Some(1), None, None]);
         world.restart();

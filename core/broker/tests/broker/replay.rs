@@ -16,8 +16,8 @@ use crate::timers::{delayed, expiring_at, take};
 use crate::topics::{DURABLE, NOTHING, publish};
 use crate::world::{Msg, World, each, paged, with_shards};
 use packhorse_broker::{
-    Command, MessageReply, ReplayCommand, ReplayReply, ReplayReport, ReplayRequest, ReplayState,
-    Reply, TopicCommand, TopicReply,
+    Command, ReplayCommand, ReplayReply, ReplayReport, ReplayRequest, ReplayState, Reply,
+    TopicCommand, TopicReply,
 };
 use packhorse_content::replay::REPLAYED;
 
@@ -46,14 +46,14 @@ pub(crate) fn replay_to(target: &str) -> Command {
 #[track_caller]
 pub(crate) fn job_of(reply: Reply) -> ReplayReport {
     match reply {
-        Reply::Messages(MessageReply::Replay(ReplayReply::Job(report))) => *report,
+        Reply::Replay(ReplayReply::Job(report)) => *report,
         other => panic!("{other:?}"),
     }
 }
 
 pub(crate) fn jobs(world: &mut World) -> Vec<ReplayReport> {
     match world.ask(ReplayCommand::List.on("")) {
-        Reply::Messages(MessageReply::Replay(ReplayReply::Jobs(reports))) => reports,
+        Reply::Replay(ReplayReply::Jobs(reports)) => reports,
         other => panic!("{other:?}"),
     }
 }

@@ -13,8 +13,8 @@ use crate::world::{Msg, ReceiverTerms, World, each, meshes, paged};
 use packhorse_amqp10::codec::{MessageId, Outcome, Properties, SenderSettleMode};
 use packhorse_amqp10::transaction::flags;
 use packhorse_broker::{
-    BridgeDirection, BridgeMode, MessageReply, Reply, RetainedCommand, RetainedRange,
-    RetainedReply, RetainedReport, RetainedSlice,
+    BridgeDirection, BridgeMode, Reply, RetainedCommand, RetainedRange, RetainedReply,
+    RetainedReport, RetainedSlice,
 };
 use packhorse_model::QueueId;
 use packhorse_store::Shortfall;
@@ -26,7 +26,7 @@ fn create(world: &mut World, settings: &str) -> QueueId {
 
 fn ask(world: &mut World, command: RetainedCommand) -> RetainedSlice {
     match world.ask(command.into()) {
-        Reply::Messages(MessageReply::Retained(RetainedReply::Slice(slice))) => *slice,
+        Reply::Retained(RetainedReply::Slice(slice)) => *slice,
         other => panic!("{other:?}"),
     }
 }
@@ -48,7 +48,7 @@ fn reported_count(world: &mut World) -> u64 {
     let mut count = 0;
     for shard in 0..world.config.shards {
         let reply = world.ask_at(shard.into(), RetainedCommand::Queues(None).into());
-        let Reply::Messages(MessageReply::Retained(RetainedReply::Queues(queues))) = reply else {
+        let Reply::Retained(RetainedReply::Queues(queues)) = reply else {
             panic!("shard {shard} lists no queues");
         };
         count += queues.iter().map(|queue| queue.messages).sum::<u64>();

@@ -35,27 +35,6 @@ pub enum MessageCommand {
     Insert(Vec<NewMessage>),
     /// Pauses (`true`) or resumes delivery. Answered by [`MessageReply::Done`] when durable.
     Pause(bool),
-    /// Acts on retained messages, and ignores the name of the queue. Answered by
-    /// [`MessageReply::Retained`].
-    Retained(super::RetainedCommand),
-    /// Brings retained messages back. Answered by [`MessageReply::Replay`].
-    Replay(super::ReplayCommand),
-    /// See [`Command::by_operator`](super::Command::by_operator).
-    ByOperator {
-        /// The purge or the deletion.
-        command: Box<super::Command>,
-        /// Nothing is kept.
-        is_permanent: bool,
-    },
-    /// See [`Command::by_operator_within`](super::Command::by_operator_within).
-    ByOperatorWithin {
-        /// The purge or the deletion.
-        command: Box<super::Command>,
-        /// Nothing is kept.
-        is_permanent: bool,
-        /// What the command must leave.
-        limits: RemovalLimits,
-    },
     /// Asks how far a purge is. Answered by [`MessageReply::Purging`].
     PurgeProgress {
         /// The id of the command that began the purge.
@@ -144,10 +123,6 @@ pub enum MessageReply {
     Diagnosis(Box<Diagnosis>),
     /// The messages that a purge has removed so far, or `None` if it is not running.
     Purging(Option<u64>),
-    /// The reply to [`MessageCommand::Replay`].
-    Replay(super::ReplayReply),
-    /// The reply to [`MessageCommand::Retained`].
-    Retained(super::RetainedReply),
     /// The change is durable.
     Done {
         /// Messages that were removed or inserted.

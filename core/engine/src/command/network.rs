@@ -42,8 +42,6 @@ pub enum NetworkCommand {
     LaneList(LaneFilter),
     /// Answered by [`NetworkReply::Cluster`], also on a node that is in no cluster.
     ClusterStatus,
-    /// Answered by [`NetworkReply::Management`].
-    Management(super::ManagementCommand),
     /// Answered by [`NetworkReply::Catalog`].
     Catalog,
     /// Resolves conflicting definitions by giving all nodes the version of the node `from`.
@@ -160,8 +158,6 @@ pub enum NetworkReply {
     },
     /// The cluster as this node sees it.
     Cluster(Box<ClusterReport>),
-    /// The reply to [`NetworkCommand::Management`].
-    Management(super::ManagementReply),
     /// The catalog as this node has it.
     Catalog(Box<super::CatalogReport>),
     /// The progress of a node's removal.

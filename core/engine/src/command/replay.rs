@@ -1,7 +1,7 @@
 //! Commands that bring retained messages back. A *replay* copies them into a queue. A *restore*
 //! moves back what an operator has purged or deleted.
 
-use super::{Command, MessageCommand, MessageReport, RemovalLimits};
+use super::{Command, MessageReport};
 use packhorse_content::amqp091::Mark;
 use packhorse_lane::wire::Wire;
 use packhorse_lane::wire_struct;
@@ -30,37 +30,9 @@ pub enum ReplayCommand {
 impl ReplayCommand {
     /// Addresses the command to a queue.
     pub fn on(self, queue: &str) -> Command {
-        Command::Messages {
+        Command::Replay {
             queue: queue.into(),
-            command: MessageCommand::Replay(self),
-        }
-    }
-}
-
-impl Command {
-    /// Makes a purge, or a deletion of messages, a queue, a topic or a subscription, keep what it
-    /// removes for the queue's `undo_ms`. With `is_permanent`, not even retention keeps it.
-    #[must_use]
-    pub fn by_operator(self, is_permanent: bool) -> Command {
-        Command::Messages {
-            queue: String::new(),
-            command: MessageCommand::ByOperator {
-                command: Box::new(self),
-                is_permanent,
-            },
-        }
-    }
-
-    /// As [`Command::by_operator`], with limits on what is removed.
-    #[must_use]
-    pub fn by_operator_within(self, is_permanent: bool, limits: RemovalLimits) -> Command {
-        Command::Messages {
-            queue: String::new(),
-            command: MessageCommand::ByOperatorWithin {
-                command: Box::new(self),
-                is_permanent,
-                limits,
-            },
+            command: self,
         }
     }
 }

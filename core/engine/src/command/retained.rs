@@ -1,6 +1,6 @@
 //! Commands that list, search and erase retained messages. Times are milliseconds since 1970.
 
-use super::{Command, MessageCommand, MessageReport};
+use super::{Command, MessageReport};
 use packhorse_model::{QueueId, Sequence};
 
 /// A command about the messages that have left their queues.
@@ -29,10 +29,7 @@ pub enum RetainedCommand {
 
 impl From<RetainedCommand> for Command {
     fn from(command: RetainedCommand) -> Command {
-        Command::Messages {
-            queue: String::new(),
-            command: MessageCommand::Retained(command),
-        }
+        Command::Retained(command)
     }
 }
 

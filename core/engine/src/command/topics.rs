@@ -48,8 +48,6 @@ pub enum TopicCommand {
     },
     /// Answered by [`TopicReply::Totals`], with at most this many topics.
     Totals(usize),
-    /// Answered by [`TopicReply::Routing`].
-    Routing(super::RoutingCommand),
 }
 
 /// The reply to a [`TopicCommand`].
@@ -68,8 +66,6 @@ pub enum TopicReply {
     Deleted(String, u64),
     /// The sums for the whole broker.
     Totals(TopicTotals),
-    /// The reply to [`TopicCommand::Routing`].
-    Routing(super::RoutingReply),
 }
 
 /// The statistics of a topic. Totals count since the start of the process.

@@ -111,8 +111,9 @@ impl Peers {
                 return self.switch_bridge(cx, id, name, enabled);
             }
             NetworkCommand::LaneList(filter) => Subject::Lanes(filter),
-            NetworkCommand::Catalog | NetworkCommand::Management(_) => {
-                unreachable!("`Executor` runs it")
+            NetworkCommand::Catalog => {
+                cx.outbox.post(ClusterMail::Report(id).into());
+                return Ok(());
             }
             NetworkCommand::ClusterStatus => Subject::Cluster,
             NetworkCommand::ClusterDrain(draining) => self.drain(cx, draining)?,

@@ -30,7 +30,7 @@ use consumers::Admissions;
 use exchanges::change_exchange;
 use owners::Owners;
 use packhorse_catalog::{ConsumerState, Holder, Kind, Lease, Mode};
-use packhorse_engine::command::{Command, RefusalKind, Reply, RoutingReply, TopicReply};
+use packhorse_engine::command::{Command, RefusalKind, Reply, RoutingReply};
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{
     AgentMail, Answer, Body, Caller, CommandStep, Declaration, ExchangeChange, LetterProbe,
@@ -118,7 +118,7 @@ fn answer(to: Requester, result: Result<QueueCounts, Error>) -> Due {
         ),
         Requester::Command(id) => {
             let reply = match result {
-                Ok(_) => Reply::Topics(TopicReply::Routing(RoutingReply::Done)),
+                Ok(_) => Reply::Routing(RoutingReply::Done),
                 Err(error) => Reply::Refused(error.into()),
             };
             (REGISTRY, CommandStep::Reply(reply).of(id))

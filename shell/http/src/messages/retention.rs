@@ -19,8 +19,7 @@ use crate::api::{App, refusal};
 use crate::problem::Problem;
 use packhorse_access::Principal;
 use packhorse_broker::{
-    Command, MessageCommand, MessageReply, Reply, RetainedCommand, RetainedReply, RetainedSlice,
-    RetentionReport, Scan,
+    Command, Reply, RetainedCommand, RetainedReply, RetainedSlice, RetentionReport, Scan,
 };
 use packhorse_model::sort_by_key;
 
@@ -49,7 +48,7 @@ async fn collect_reports(
 
     let mut reports = Vec::new();
     for reply in app.ask_each(command).await? {
-        let Reply::Messages(MessageReply::Retained(RetainedReply::Queues(some))) = reply else {
+        let Reply::Retained(RetainedReply::Queues(some)) = reply else {
             return Err(refusal(reply));
         };
         reports.extend(some);
@@ -72,8 +71,12 @@ async fn require_reports(queue: &QueueHandle) -> Result<Vec<RetentionReport>, Pr
 }
 
 async fn ask(queue: &QueueHandle, command: RetainedCommand) -> Result<RetainedSlice, Problem> {
-    match queue.ask(MessageCommand::Retained(command)).await? {
-        MessageReply::Retained(RetainedReply::Slice(slice)) => Ok(*slice),
-        _ => Err(Problem::unexpected_reply()),
+    let command = Command::As {
+        user: queue.user.clone(),
+        command: Box::new(command.into()),
+    };
+    match queue.app.ask(command).await? {
+        Reply::Retained(RetainedReply::Slice(slice)) => Ok(*slice),
+        other => Err(refusal(other)),
     }
 }

@@ -7,9 +7,7 @@ use crate::service::{Invocation, Output, encode};
 use axum::http::{HeaderValue, Method};
 use packhorse_api::impact::DRY_RUN;
 use packhorse_api::nodes::{NODES_BEHIND, NODES_BEHIND_HEADER};
-use packhorse_broker::{
-    Command, ManagementCommand, ManagementReply, NetworkCommand, NetworkReply, Reply,
-};
+use packhorse_broker::{Command, ManagementCommand, ManagementReply, Reply};
 
 /// Where the answer of a route names the nodes.
 #[derive(Clone, Copy, PartialEq)]
@@ -82,9 +80,9 @@ async fn list(app: &App) -> Vec<String> {
         return Vec::new();
     }
 
-    let command = NetworkCommand::Management(ManagementCommand::Behind);
-    match app.ask(Command::Network(command)).await {
-        Ok(Reply::Network(NetworkReply::Management(ManagementReply::Behind(names)))) => names,
+    let command = Command::Management(ManagementCommand::Behind);
+    match app.ask(command).await {
+        Ok(Reply::Management(ManagementReply::Behind(names))) => names,
         _ => Vec::new(),
     }
 }

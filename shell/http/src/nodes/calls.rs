@@ -10,8 +10,7 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use packhorse_access::{Access, Principal, Token};
 use packhorse_broker::{
-    Command, MAX_MANAGEMENT_BYTES, ManagementCommand, ManagementReply, NetworkCommand,
-    NetworkReply, NoResponse, Reply,
+    Command, MAX_MANAGEMENT_BYTES, ManagementCommand, ManagementReply, NoResponse, Reply,
 };
 use packhorse_model::{ShardId, SortedSet};
 use serde::Deserialize;
@@ -212,15 +211,13 @@ async fn other_node_names(app: &App) -> Result<Vec<String>, Problem> {
         return Ok(Vec::new());
     }
 
-    let command = NetworkCommand::Management(ManagementCommand::Nodes);
-    match app.ask(Command::Network(command)).await? {
-        Reply::Network(NetworkReply::Management(ManagementReply::Nodes { names, is_joining })) => {
-            Ok(if is_joining {
-                vec![UNNAMED.into()]
-            } else {
-                names
-            })
-        }
+    let command = Command::Management(ManagementCommand::Nodes);
+    match app.ask(command).await? {
+        Reply::Management(ManagementReply::Nodes { names, is_joining }) => Ok(if is_joining {
+            vec![UNNAMED.into()]
+        } else {
+            names
+        }),
         other => Err(crate::api::refusal(other)),
     }
 }
@@ -314,9 +311,9 @@ pub(super) async fn command(
     command: ManagementCommand,
     timeout: Duration,
 ) -> Option<ManagementReply> {
-    let command = Command::Network(NetworkCommand::Management(command));
+    let command = Command::Management(command);
     match app.gateway.begin(ShardId(0), command).finish(timeout).await {
-        Ok(Reply::Network(NetworkReply::Management(reply))) => Some(reply),
+        Ok(Reply::Management(reply)) => Some(reply),
         _ => None,
     }
 }

@@ -10,9 +10,7 @@ use crate::problem::Problem;
 use axum::Json;
 use axum::http::StatusCode;
 use packhorse_api::operations::{Operation, OperationKind, OperationState};
-use packhorse_broker::{
-    MessageReply, ReplayCommand, ReplayReply, ReplayReport, ReplayState, Reply,
-};
+use packhorse_broker::{ReplayCommand, ReplayReply, ReplayReport, ReplayState, Reply};
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -58,7 +56,7 @@ impl<'a> Jobs<'a> {
         command: ReplayCommand,
     ) -> Result<ReplayReply, Problem> {
         match self.app.ask(self.caller.command(command.on(queue))).await? {
-            Reply::Messages(MessageReply::Replay(reply)) => Ok(reply),
+            Reply::Replay(reply) => Ok(reply),
             other => Err(refusal(other)),
         }
     }

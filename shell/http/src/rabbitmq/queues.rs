@@ -11,9 +11,7 @@ use crate::problem::Problem;
 use crate::routes;
 use axum::http::StatusCode;
 use packhorse_api::queues::{Counts, Queue};
-use packhorse_broker::{
-    Command, PolicyCommand, QueueDeclaration, Reply, RoutingCommand, TopicCommand,
-};
+use packhorse_broker::{Command, PolicyCommand, QueueDeclaration, Reply, RoutingCommand};
 use packhorse_import::rabbitmq::is_plain_argument;
 use packhorse_model::{FullName, Host, is_system_queue};
 use serde_json::{Map, Value, json};
@@ -199,10 +197,10 @@ pub(super) async fn purge(call: &Call, name: String) -> Result<StatusCode, Probl
 
 /// Runs a purge or a deletion so that it can be undone.
 async fn remove(call: &Call, command: RoutingCommand) -> Result<StatusCode, Problem> {
-    let command = Command::Topics(TopicCommand::Routing(command));
+    let command = Command::Routing(command);
     let command = Permanence::default().apply(call.app(), command, &Bounds::default());
     match call.app().ask(call.caller.command(command)).await? {
-        Reply::Topics(_) => Ok(StatusCode::OK),
+        Reply::Routing(_) => Ok(StatusCode::OK),
         other => Err(refusal(other)),
     }
 }

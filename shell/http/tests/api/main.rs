@@ -94,7 +94,8 @@ fn play(shard: ShardId, command: Command) -> Reply {
         } if who == "ann" && reason == "a flood" => Reply::Purged { messages: 6 },
         Command::QueuePurge { name, .. } => not_found(&name),
         Command::Network(command) => Reply::Network(network::play(command)),
-        Command::Topics(packhorse_broker::TopicCommand::Routing(command)) => routing::play(command),
+        Command::Management(_) => Reply::Network(packhorse_broker::NetworkReply::Done),
+        Command::Routing(command) => routing::play(command),
         other => transactions::play(shard, other),
     }
 }

@@ -1,11 +1,11 @@
 //! The stand-in broker's forwarding rules, exchanges and policies.
 
 use packhorse_broker::{
-    PolicyCommand, PolicyDefinition, PolicyReply, Reply, RoutingCommand, RoutingReply, TopicReply,
+    PolicyCommand, PolicyDefinition, PolicyReply, Reply, RoutingCommand, RoutingReply,
 };
 
 pub(crate) fn play(command: RoutingCommand) -> Reply {
-    Reply::Topics(TopicReply::Routing(match command {
+    Reply::Routing(match command {
         RoutingCommand::RuleList => RoutingReply::Rules(Vec::new()),
         RoutingCommand::RulePut(rule) => RoutingReply::Rule(rule, true),
         RoutingCommand::RuleDelete(_) => RoutingReply::Rule(Default::default(), false),
@@ -32,7 +32,7 @@ pub(crate) fn play(command: RoutingCommand) -> Reply {
         }
         RoutingCommand::Policies(command) => RoutingReply::Policies(play_policies(command)),
         _ => RoutingReply::Bindings(vec![Default::default()]),
-    }))
+    })
 }
 
 fn play_policies(command: PolicyCommand) -> PolicyReply {

@@ -16,8 +16,7 @@ use crate::plan::{Settings, Topology};
 use crate::verdict::Breach;
 use changes::Changes;
 use packhorse_broker::{
-    Command, MessageReply, ReplayCommand, ReplayReply, ReplayReport, ReplayRequest, ReplayState,
-    Reply,
+    Command, ReplayCommand, ReplayReply, ReplayReport, ReplayRequest, ReplayState, Reply,
 };
 use packhorse_history::Event;
 use packhorse_model::{AddressRule, Pattern, PolicyPatch};
@@ -70,11 +69,11 @@ impl Replay {
 
     fn await_end(&mut self, world: &mut World) -> Result<(), String> {
         let deadline_us = world.now_us + TIMEOUT_US;
-        let was_accepted = matches!(await_reply(world, &self.request)?, Some(Reply::Messages(_)));
+        let was_accepted = matches!(await_reply(world, &self.request)?, Some(Reply::Replay(_)));
 
         loop {
             let reply = call(world, self.host, ReplayCommand::List.on(""))?;
-            let Reply::Messages(MessageReply::Replay(ReplayReply::Jobs(jobs))) = reply else {
+            let Reply::Replay(ReplayReply::Jobs(jobs)) = reply else {
                 return Err(format!("not a list of replays: {reply:?}"));
             };
 

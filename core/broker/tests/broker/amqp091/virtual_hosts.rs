@@ -9,15 +9,13 @@ use crate::forwarding::rule;
 use crate::permissions::users;
 use crate::schedules::ACTION;
 use crate::world::{World, each};
-use packhorse_broker::{
-    Command, Reply, RoutingCommand, RoutingReply, TopicCommand, TopicReply, VirtualHost,
-};
+use packhorse_broker::{Command, Reply, RoutingCommand, RoutingReply, VirtualHost};
 use packhorse_model::{REROUTING_QUEUE, SCHEDULER_QUEUE};
 
 pub(crate) fn put_host(name: &str, limit: Option<u32>) -> Command {
     let mut host = VirtualHost::default();
     (host.name, host.max_connections, host.max_queues) = (name.into(), limit, limit);
-    Command::Topics(TopicCommand::Routing(RoutingCommand::HostPut(host)))
+    Command::Routing(RoutingCommand::HostPut(host))
 }
 
 #[test]
@@ -103,11 +101,7 @@ fn a_host_has_limits_and_its_deletion_ends_its_connections() {
         Rabbit::enter(world, "guest", "a", "530");
         c.expect(world, "exchange e fanout; queue q; queue r", "406");
         Rabbit::connect(world).expect(world, "queue q; queue r", "");
-        let delete = || {
-            Command::Topics(TopicCommand::Routing(RoutingCommand::HostDelete(
-                "a".into(),
-            )))
-        };
+        let delete = || Command::Routing(RoutingCommand::HostDelete("a".into()));
         assert!(
             matches!(world.ask(delete()), Reply::Refused(refusal) if refusal.code == "vhost-in-use")
         );
@@ -120,9 +114,7 @@ fn a_host_has_limits_and_its_deletion_ends_its_connections() {
 }
 
 fn delete_host(name: &str) -> Command {
-    Command::Topics(TopicCommand::Routing(RoutingCommand::HostDelete(
-        name.into(),
-    )))
+    Command::Routing(RoutingCommand::HostDelete(name.into()))
 }
 
 /// Gives a host a dead letter that waits for a full queue, a delayed message and a repeating
@@ -241,10 +233,8 @@ fn forwarding_rules_end_with_their_host() {
         }
         world.ask(delete_host("a"));
 
-        let reply = world.ask(Command::Topics(TopicCommand::Routing(
-            RoutingCommand::RuleList,
-        )));
-        let Reply::Topics(TopicReply::Routing(RoutingReply::Rules(rules))) = reply else {
+        let reply = world.ask(Command::Routing(RoutingCommand::RuleList));
+        let Reply::Routing(RoutingReply::Rules(rules)) = reply else {
             panic!("{reply:?}")
         };
         let routes = Vec::from_iter(
@@ -259,7 +249,7 @@ fn forwarding_rules_end_with_their_host() {
 #[test]
 fn a_declaration_without_a_type_gets_the_default_of_its_host() {
     each(|world| {
-        let routing = |command| Command::Topics(TopicCommand::Routing(command));
+        let routing = |command| Command::Routing(command);
         let mut host = VirtualHost::default();
         host.name = "a".into();
         host.default_queue_type = Some("quorum".into());
@@ -267,7 +257,7 @@ fn a_declaration_without_a_type_gets_the_default_of_its_host() {
         world.restart();
 
         let listed = world.ask(routing(RoutingCommand::HostList));
-        let Reply::Topics(TopicReply::Routing(RoutingReply::Hosts(hosts))) = listed else {
+        let Reply::Routing(RoutingReply::Hosts(hosts)) = listed else {
             panic!("{listed:?}")
         };
         assert_eq!(hosts[1], host);

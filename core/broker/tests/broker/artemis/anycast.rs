@@ -9,9 +9,7 @@ use crate::discards::discards;
 use crate::permissions::{run_as, users};
 use crate::world::{World, each, each_with, number};
 use packhorse_artemis::property;
-use packhorse_broker::{
-    Command, DiscardReason, ForwardingRule, Reply, RoutingCommand, TopicCommand,
-};
+use packhorse_broker::{Command, DiscardReason, ForwardingRule, Reply, RoutingCommand};
 
 const JOBS: QueueSpec<'_> = on("job", "jobs");
 
@@ -27,7 +25,7 @@ fn put_rule(name: &str, from: &str, to: &str) -> Command {
     rule.name = name.into();
     rule.from = from.into();
     rule.to = vec![to.into()];
-    Command::Topics(TopicCommand::Routing(RoutingCommand::RulePut(rule)))
+    Command::Routing(RoutingCommand::RulePut(rule))
 }
 
 fn send_kind(world: &mut World, core: &mut Core, number: u64, kind: &str) {

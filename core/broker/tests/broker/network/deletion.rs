@@ -14,8 +14,8 @@ use packhorse_amqp10::transaction::{
     Request, XaCommit, XaEnd, XaForget, XaPrepare, XaRollback, XaStart, flags,
 };
 use packhorse_broker::{
-    By, Command, ManagementCommand, ManagementReply, MessageCommand, NetworkCommand, NetworkReply,
-    NewMessage, Reply, RoutingCommand, TopicCommand, TopicReply, Window,
+    By, Command, ManagementCommand, ManagementReply, MessageCommand, NewMessage, Reply,
+    RoutingCommand, TopicCommand, TopicReply, Window,
 };
 use packhorse_model::PRIVATE_DEAD_LETTER_QUEUE;
 
@@ -299,8 +299,9 @@ fn only_a_node_that_lacks_an_acknowledged_change_is_behind() {
     cluster(|mesh| {
         let declare = |mesh: &mut Mesh, queue: &str| {
             mesh.execute(A, declaration(queue, ""));
-            match mesh.ask(A, NetworkCommand::Management(ManagementCommand::Behind)) {
-                Ok(NetworkReply::Management(ManagementReply::Behind(names))) => names.join(" "),
+            mesh.run();
+            match mesh.execute(A, Command::Management(ManagementCommand::Behind)) {
+                Reply::Management(ManagementReply::Behind(names)) => names.join(" "),
                 other => panic!("{other:?}"),
             }
         };
@@ -322,7 +323,7 @@ fn a_provisional_queue_does_not_pass_to_the_successor_of_its_virtual_host() {
         mesh[C].fill("vhost:shop.q", [1]);
 
         let deletion = RoutingCommand::HostDelete("shop".into());
-        let reply = mesh.execute(A, Command::Topics(TopicCommand::Routing(deletion)));
+        let reply = mesh.execute(A, Command::Routing(deletion));
         assert!(!matches!(reply, Reply::Refused(_)), "{reply:?}");
         isolate(mesh, C);
         mesh.execute(A, put_host("shop", None));

@@ -160,8 +160,11 @@ fn deletion_for(node: usize) -> Command {
         force: true,
         by: None,
     };
-    let is_permanent = true;
-    deletion.by_operator_within(is_permanent, limits)
+    Command::ByOperator {
+        command: Box::new(deletion),
+        is_permanent: true,
+        limits,
+    }
 }
 
 fn is_in_use(reply: &Reply) -> bool {
@@ -226,8 +229,12 @@ fn a_purge_leaves_the_messages_beyond_its_limit() {
             name: "q".into(),
             by: None,
         };
-        let is_permanent = true;
-        let reply = mesh.execute(A, purge.by_operator_within(is_permanent, limits));
+        let purge = Command::ByOperator {
+            command: Box::new(purge),
+            is_permanent: true,
+            limits,
+        };
+        let reply = mesh.execute(A, purge);
 
         assert_eq!(reply, Reply::Purged { messages: 5 });
         assert_eq!(mesh.depths("q"), [3, 0, 0]);

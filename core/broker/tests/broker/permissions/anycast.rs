@@ -5,13 +5,13 @@ use crate::amqp091::client::Rabbit;
 use crate::schedules::{ACTION, FIVE_TIMES};
 use crate::world::{World, each};
 use packhorse_access::Regex;
-use packhorse_broker::{Command, ForwardingRule, RoutingCommand, TopicCommand};
+use packhorse_broker::{Command, ForwardingRule, RoutingCommand};
 use packhorse_model::Host;
 
 /// Puts a queue on the address `secret`.
 pub(crate) fn put_on_secret(world: &mut World, queue: &str) {
     let rule = RoutingCommand::RulePut(ForwardingRule::anycast("secret", queue, None));
-    world.ask(Command::Topics(TopicCommand::Routing(rule)));
+    world.ask(Command::Routing(rule));
 }
 
 #[test]

@@ -4,7 +4,7 @@ use super::{DENIED, connect, run_as, state, users};
 use crate::amqp091::client::Rabbit;
 use crate::schedules::ACTION;
 use crate::world::{World, each};
-use packhorse_broker::{Command, MessageCommand, RoutingCommand, Scan, TopicCommand};
+use packhorse_broker::{Command, MessageCommand, RoutingCommand, Scan};
 
 /// Returns the owner of the exclusive queue `q`, which has one message.
 fn declare(world: &mut World) -> Rabbit {
@@ -32,7 +32,7 @@ fn scan() -> Command {
 fn commands_are_for_its_user_and_administrators() {
     each(|world| {
         let mut ann = declare(world);
-        let routing = |command| Command::Topics(TopicCommand::Routing(command));
+        let routing = |command| Command::Routing(command);
         for command in [
             scan(),
             Command::Messages {

@@ -20,7 +20,7 @@ fn change(world: &mut World, command: Command) {
     }
 
     let reply = world.reply(id);
-    assert!(matches!(reply, Some(Reply::Topics(_))), "{reply:?}");
+    assert!(matches!(reply, Some(Reply::Routing(_))), "{reply:?}");
 }
 
 #[track_caller]

@@ -29,7 +29,7 @@ fn queues_answer_while_a_change_is_applied_and_its_reply_waits_for_the_last() {
             world.turn();
             world.reply(change)
         });
-        assert!(matches!(reply, Some(Reply::Topics(_))), "{reply:?}");
+        assert!(matches!(reply, Some(Reply::Routing(_))), "{reply:?}");
         assert_eq!(limit_now(world, "q999"), Some(7));
         assert_eq!(limit_now(world, "q998"), Some(7));
     });

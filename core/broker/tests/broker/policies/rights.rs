@@ -8,7 +8,7 @@ use crate::artemis::client::{Core, DENIED, QueueSpec};
 use crate::permissions::{run_as, users};
 use crate::world::{World, each};
 use packhorse_access::Regex;
-use packhorse_broker::{Command, ForwardingRule, PolicyCommand, RoutingCommand, TopicCommand};
+use packhorse_broker::{Command, ForwardingRule, PolicyCommand, RoutingCommand};
 use packhorse_model::{Host, PRIVATE_DEAD_LETTER_QUEUE};
 
 /// Sets the users. The policymaker `ann` has `permissions`.
@@ -163,9 +163,7 @@ fn a_policymaker_gets_no_messages_of_a_foreign_address_or_exclusive_queue() {
             );
 
             let rule = ForwardingRule::anycast("secret", "app.any", None);
-            world.ask(Command::Topics(TopicCommand::Routing(
-                RoutingCommand::RulePut(rule),
-            )));
+            world.ask(Command::Routing(RoutingCommand::RulePut(rule)));
 
             let mut ann = Rabbit::connect_as(world, "ann");
             ann.expect(world, "queue app.own +exclusive", "");
@@ -249,9 +247,7 @@ fn a_policymaker_sends_no_letters_to_a_queue_on_a_foreign_address() {
             );
 
             let rule = ForwardingRule::anycast("secret", "app.any", None);
-            world.ask(Command::Topics(TopicCommand::Routing(
-                RoutingCommand::RulePut(rule),
-            )));
+            world.ask(Command::Routing(RoutingCommand::RulePut(rule)));
             reject(world, &mut c, "app.q", "a");
             c.drain(world, "app.any", "");
             c.drain(world, "DLQ", "a");
@@ -289,7 +285,7 @@ fn a_policymakers_limit_spares_foreign_addresses_and_exclusive_queues() {
             Rabbit::connect_as(world, "ann").expect(world, "queue app.own +exclusive", "");
             for (address, queue) in [("secret", "app.foreign"), ("app.jobs", "app.near")] {
                 let rule = RoutingCommand::RulePut(ForwardingRule::anycast(address, queue, None));
-                world.ask(Command::Topics(TopicCommand::Routing(rule)));
+                world.ask(Command::Routing(rule));
             }
 
             for (queue, limit) in [

@@ -10,7 +10,6 @@ use crate::permissions::{run_as, users};
 use crate::world::{Msg, each};
 use packhorse_broker::{
     Command, ReplayCommand, ReplayState, RetainedCommand, RetainedRange, RoutingCommand,
-    TopicCommand,
 };
 
 #[test]
@@ -153,9 +152,7 @@ fn deleted_queues_end_with_their_virtual_host() {
         world.ask(delete("vhost:a.q"));
         assert_eq!(restorable(world).len(), 1);
 
-        world.ask(Command::Topics(TopicCommand::Routing(
-            RoutingCommand::HostDelete("a".into()),
-        )));
+        world.ask(Command::Routing(RoutingCommand::HostDelete("a".into())));
         world.ask(put_host("a", None));
         assert_eq!(world.refused(restore("vhost:a.q")), "nothing-to-restore");
     });

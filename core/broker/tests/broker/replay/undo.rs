@@ -47,7 +47,7 @@ pub(crate) fn unsubscribe(queue: &str) -> Command {
 }
 
 pub(crate) fn through_rabbitmq_api(command: RoutingCommand) -> Command {
-    Command::Topics(TopicCommand::Routing(command)).by_operator(false)
+    Command::Routing(command).by_operator(false)
 }
 
 pub(crate) fn restore(queue: &str) -> Command {
@@ -60,7 +60,7 @@ pub(crate) fn restore_to(target: &str) -> Command {
 
 pub(crate) fn restorable(world: &mut World) -> Vec<Restorable> {
     match world.ask(ReplayCommand::Restorable.on("")) {
-        Reply::Messages(MessageReply::Replay(ReplayReply::Restorable(all))) => all,
+        Reply::Replay(ReplayReply::Restorable(all)) => all,
         other => panic!("{other:?}"),
     }
 }
@@ -239,8 +239,8 @@ fn a_queue_gets_its_settings_declaration_and_bindings_back() {
             let settings = world.queue("q").settings;
 
             world.ask(delete("q"));
-            world.ask(Command::Topics(TopicCommand::Routing(
-                RoutingCommand::ExchangeDelete("gone".into()),
+            world.ask(Command::Routing(RoutingCommand::ExchangeDelete(
+                "gone".into(),
             )));
             if is_in_use_again {
                 take(world, "q");

@@ -6,8 +6,7 @@ use crate::problem::Problem;
 use packhorse_access::Principal;
 use packhorse_api::retention::{TracedCopy, TracedProducer, Unroutable};
 use packhorse_broker::{
-    Command, MessageReply, Reply, RetainedCommand, RetainedReply, TraceQuery, TraceReply,
-    UnroutableReport,
+    Command, Reply, RetainedCommand, RetainedReply, TraceQuery, TraceReply, UnroutableReport,
 };
 use packhorse_model::{FullName, ProducerKey, ProducerRecord, sort_by};
 
@@ -24,7 +23,7 @@ pub(super) struct Found {
 
 fn unwrap_reply(reply: Reply) -> Result<TraceReply, Problem> {
     match reply {
-        Reply::Messages(MessageReply::Retained(RetainedReply::Trace(reply))) => Ok(reply),
+        Reply::Retained(RetainedReply::Trace(reply)) => Ok(reply),
         other => Err(refusal(other)),
     }
 }

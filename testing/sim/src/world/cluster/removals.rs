@@ -12,9 +12,7 @@ use crate::plan::cluster::has_removals;
 use crate::verdict::{Breach, RemovalTotals};
 use nodes::{Call, NodeApis};
 use packhorse_broker::coordinator::{Coordinator, Counts, Decision, NodeResult, Operation, Scope};
-use packhorse_broker::{
-    Command, ManagementCommand, ManagementReply, NetworkCommand, NetworkReply, RemovalLimits, Reply,
-};
+use packhorse_broker::{Command, ManagementCommand, ManagementReply, RemovalLimits, Reply};
 use packhorse_catalog::Unavailable;
 use packhorse_history::Event;
 use packhorse_workload::cluster::QUEUE;
@@ -236,8 +234,11 @@ impl Removals {
                     let mut limits = RemovalLimits::default();
                     limits.node = Some(node.clone());
 
-                    let is_permanent = true;
-                    command = command.by_operator_within(is_permanent, limits);
+                    command = Command::ByOperator {
+                        command: Box::new(command),
+                        is_permanent: true,
+                        limits,
+                    };
                 }
 
                 let deletion = Deletion {
@@ -398,12 +399,12 @@ impl HistoryEntry {
 }
 
 fn management(command: ManagementCommand) -> Command {
-    Command::Network(NetworkCommand::Management(command))
+    Command::Management(command)
 }
 
 fn management_reply(reply: Reply) -> Option<ManagementReply> {
     match reply {
-        Reply::Network(NetworkReply::Management(reply)) => Some(reply),
+        Reply::Management(reply) => Some(reply),
         _ => None,
     }
 }

@@ -6,8 +6,8 @@ use crate::message::find_bodies;
 use crate::topics::{identify_published, subscription_name};
 use crate::world::World;
 use packhorse_broker::{
-    Command, MessageReply, Reply, RetainedCommand, RetainedRange, RetainedReply, RetainedReport,
-    RetainedSlice, RetentionReport,
+    Command, Reply, RetainedCommand, RetainedRange, RetainedReply, RetainedReport, RetainedSlice,
+    RetentionReport,
 };
 use packhorse_history::{Event, MessageId};
 
@@ -180,9 +180,7 @@ fn read_lists(world: &mut World, may_expire: bool) -> Result<Vec<List>, String> 
     for host in 0..world.hosts.len() {
         for shard in 0..world.hosts[host].setup.shards {
             let reply = world.ask(host, shard, RetainedCommand::Queues(None).into());
-            let Some(Reply::Messages(MessageReply::Retained(RetainedReply::Queues(queues)))) =
-                reply
-            else {
+            let Some(Reply::Retained(RetainedReply::Queues(queues))) = reply else {
                 return Err(format!("not a list of queues: {reply:?}"));
             };
 
@@ -231,7 +229,7 @@ fn read_list(
 
 fn ask(world: &mut World, host: usize, command: RetainedCommand) -> Result<RetainedSlice, String> {
     match call(world, host, command.into())? {
-        Reply::Messages(MessageReply::Retained(RetainedReply::Slice(slice))) => Ok(*slice),
+        Reply::Retained(RetainedReply::Slice(slice)) => Ok(*slice),
         other => Err(format!("not a slice of retained messages: {other:?}")),
     }
 }

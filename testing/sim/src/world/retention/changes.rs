@@ -8,7 +8,6 @@ use crate::world::World;
 use crate::world::cluster::Request;
 use packhorse_broker::{
     Command, PolicyCommand, PolicyDefinition, PolicyId, Reply, RoutingCommand, SettingsCommand,
-    TopicCommand,
 };
 use packhorse_history::Event;
 use packhorse_model::PolicyPatch;
@@ -91,7 +90,7 @@ fn policy_id() -> PolicyId {
 }
 
 fn policy_command(command: PolicyCommand) -> Command {
-    Command::Topics(TopicCommand::Routing(RoutingCommand::Policies(command)))
+    Command::Routing(RoutingCommand::Policies(command))
 }
 
 /// Returns whether a reply proves that a change is no longer in force.

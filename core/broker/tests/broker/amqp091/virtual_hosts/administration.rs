@@ -3,7 +3,7 @@
 use super::{Rabbit, put_host};
 use crate::permissions::users;
 use crate::world::each;
-use packhorse_broker::{Command, GlobalParameter, Lost, RoutingCommand, TopicCommand, VirtualHost};
+use packhorse_broker::{Command, GlobalParameter, Lost, RoutingCommand, VirtualHost};
 use packhorse_model::{Host, ShardId};
 use packhorse_store::{Recovered, Store};
 
@@ -80,7 +80,7 @@ fn parameters_and_the_metadata_of_hosts_keep_their_stored_bytes() {
             RoutingCommand::HostPut(host),
             RoutingCommand::ParameterPut(parameter),
         ] {
-            world.ask(Command::Topics(TopicCommand::Routing(command)));
+            world.ask(Command::Routing(command));
         }
 
         let mut store = world.memory.crash(1, 0).handle(ShardId(0));

@@ -7,7 +7,7 @@ use crate::permissions::users;
 use crate::relay::{relay, send, to};
 use crate::world::{C, Msg, World, each};
 use packhorse_amqp10::{codec, message};
-use packhorse_broker::{Command, RoutingCommand, Security, TopicCommand};
+use packhorse_broker::{Command, RoutingCommand, Security};
 
 /// Creates the hosts `a` and `b/c.d`. `ann` has all rights in the first, and `bob` only in `/`.
 fn set_up(world: &mut World) {
@@ -251,7 +251,7 @@ fn connections_count_towards_the_limit_and_end_with_their_host() {
         let stomp = world.stomp("host:a");
 
         let deletion = RoutingCommand::HostDelete("a".into());
-        world.ask(Command::Topics(TopicCommand::Routing(deletion)));
+        world.ask(Command::Routing(deletion));
         stomp.expect_error(world, "", "vhost 'a' is deleted");
         assert!(world[client].closed.is_some());
     });

@@ -3,7 +3,7 @@
 use super::{A, B, C, clusters};
 use crate::world::World;
 use packhorse_amqp091::PROTOCOL_HEADER;
-use packhorse_broker::{Command, GlobalParameter, RoutingCommand, TopicCommand};
+use packhorse_broker::{Command, GlobalParameter, RoutingCommand};
 
 /// Returns the text in `connection.start`.
 fn greeting(world: &mut World) -> String {
@@ -23,7 +23,7 @@ fn every_node_greets_clients_with_the_cluster_name() {
         let delete = RoutingCommand::ParameterDelete("cluster_name".into());
 
         for (origin, command, is_named) in [(A, put, true), (B, delete, false)] {
-            mesh[origin].command(0, Command::Topics(TopicCommand::Routing(command)));
+            mesh[origin].command(0, Command::Routing(command));
             mesh.pass(1_000);
             for node in [A, B, C] {
                 assert_eq!(greeting(&mut mesh[node]).contains("production"), is_named);

@@ -3,15 +3,13 @@
 use super::{A, B, C, Client, cluster, heal, isolate};
 use crate::amqp091::virtual_hosts::put_host;
 use crate::world::meshes;
-use packhorse_broker::{Command, Reply, RoutingCommand, TopicCommand};
+use packhorse_broker::{Command, Reply, RoutingCommand};
 use packhorse_model::PRIVATE_DEAD_LETTER_QUEUE;
 
 const DECLARE: &str = "exchange e x-delayed-message x-delayed-type=fanout";
 
 fn delete_host() -> Command {
-    Command::Topics(TopicCommand::Routing(RoutingCommand::HostDelete(
-        "shop".into(),
-    )))
+    Command::Routing(RoutingCommand::HostDelete("shop".into()))
 }
 
 #[test]
