@@ -61,7 +61,6 @@ impl State {
                     let waiters = self.waiters.extract_if(of_link, |_, _| true);
                     wakers.extend(waiters.map(|(_, waker)| waker));
                 }
-                _ => {}
             }
         }
         wakers

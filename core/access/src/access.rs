@@ -16,7 +16,6 @@ pub const MONITORING_TAG: &str = "monitoring";
 
 /// Something of which a user may hold a limited number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Resource {
     /// An AMQP connection.
     Connection,

@@ -13,7 +13,6 @@ const SEPARATOR: &str = "\n";
 
 /// A kind of identity provider.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Provider {
     /// OpenID Connect, whose proof is a signed token.
     Oidc,
@@ -51,7 +50,6 @@ pub struct Identity {
 
 /// What the members of a provider's group get.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Group {
     /// The name at the provider, or `*` for all of its users.
     pub name: String,

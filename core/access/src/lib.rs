@@ -33,7 +33,6 @@ pub use users::Users;
 
 /// Why a request was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ErrorKind {
     /// The principal lacks a right, or its login is no longer valid.
     Denied,
@@ -54,7 +53,6 @@ pub enum ErrorKind {
 /// A refusal. Its text never contains a secret.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
-#[non_exhaustive]
 pub struct Error {
     /// The kind of refusal.
     pub kind: ErrorKind,

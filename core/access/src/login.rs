@@ -7,7 +7,6 @@ use std::sync::{Arc, OnceLock};
 
 /// The settings that govern logins once users are configured.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Policy {
     /// Loopback peers may still use AMQP without an account.
     pub loopback_guests: bool,
@@ -55,7 +54,6 @@ pub struct Channel {
 }
 
 /// The evidence of a login attempt.
-#[non_exhaustive]
 pub enum Proof {
     /// A password, which must be hashed.
     Password(String),
@@ -64,7 +62,6 @@ pub enum Proof {
 }
 
 /// One attempt to log in as a user.
-#[non_exhaustive]
 pub struct Attempt {
     /// The peer's address and port.
     pub peer: Arc<str>,

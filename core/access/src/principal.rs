@@ -11,7 +11,6 @@ const ACCOUNT_MARK: &str = "\0account:";
 
 /// Who is acting.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum Principal {
     /// The broker itself, or whoever can write its data directory.
     #[default]

@@ -18,7 +18,6 @@ pub struct RegexPermissions {
 
 /// One of a user's [`RegexPermissions`].
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct RegexPermission<'a> {
     /// The virtual host.
     pub host: Host<'a>,

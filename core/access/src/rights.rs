@@ -6,7 +6,6 @@ use std::str::FromStr;
 
 /// A user's role, which either fixes its rights or leaves them to its permissions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Role {
     /// Has the rights that its permissions grant.
     #[default]
@@ -55,7 +54,6 @@ impl FromStr for Role {
 
 /// Something that a user may do with an address. No right implies another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Right {
     /// Publish messages.
     Send,

@@ -80,7 +80,6 @@ impl Token {
 
 /// The most that one user may have on a broker. `None` means no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Limits {
     /// AMQP connections.
     pub connections: Option<u32>,
@@ -94,7 +93,6 @@ pub struct Limits {
 
 /// A user.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct User {
     /// Distinguishes this user from a removed one of the same name.
     pub id: u32,

@@ -23,7 +23,6 @@ pub use table::{Array, MAX_DEPTH, Table, Value};
 
 /// Why input cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum Error {
     /// A frame is too large. Has the frame's size, then the limit.
     #[error("a frame must have at most {1} bytes (frame_max), got {0}")]

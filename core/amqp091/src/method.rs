@@ -16,7 +16,6 @@ macro_rules! methods {
         $({ $($field:ident: $type:ty),* $([$($flag:ident),+] $($late:ident: $late_type:ty),*)? })?;)*) => {
         /// A method with its arguments. Names without a class belong to `connection` or `basic`.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        #[non_exhaustive]
         #[expect(missing_docs, reason = "the variants and fields have the names of the protocol")]
         pub enum Method<'a> {
             $($name $({ $($field: $type,)* $($($flag: bool,)+ $($late: $late_type,)*)? })?,)*

@@ -4,7 +4,6 @@ use std::fmt;
 
 /// Why input cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum Error {
     /// The input ends inside a field.
     #[error("the packet ends inside a field")]

@@ -8,7 +8,6 @@ use packhorse_amqp10::engine::{AttachFrame, Fault, LinkId, OpenFrame, SessionId,
 /// An event of the connection. It borrows only from the input, so the caller can issue commands
 /// while holding it.
 #[derive(Debug)]
-#[non_exhaustive]
 pub enum Event<'i> {
     /// An event that the client has handled itself, such as a step of the login.
     Other,

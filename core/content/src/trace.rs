@@ -8,7 +8,6 @@ use packhorse_openwire::Message;
 
 /// A sampled W3C trace context.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct TraceParent {
     /// The trace.
     pub trace_id: u128,

@@ -5,7 +5,6 @@ use crate::io::Protocol;
 
 /// The protocol that a client has begun to speak.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum Greeting {
     /// A messaging protocol that Packhorse serves.
     Served(Protocol),

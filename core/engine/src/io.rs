@@ -28,7 +28,6 @@ pub struct Endpoint {
 
 /// What a listener has established about a connection. The default describes AMQP over plain TCP.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Security {
     /// The connection uses TLS.
     pub encrypted: bool,

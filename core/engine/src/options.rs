@@ -17,7 +17,6 @@ use packhorse_model::{AddressRule, QueueId, QueueName};
 
 /// Further settings of a node. Start from `Options::default()` and assign fields.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Options {
     /// Maximum number of queues. Existing queues always load, and a dead-letter queue can always be
     /// created.

@@ -39,7 +39,6 @@ struct QuietPeriod {
 
 /// How much a [`ClusterOracle`] has checked.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ClusterChecks {
     /// Deliveries whose order was checked.
     pub ordered: u64,

@@ -27,7 +27,6 @@ const MAX_COPIES: usize = 1 << 19;
 
 /// What compaction has done since the start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Compaction {
     /// Segments that it has emptied. Each is freed two checkpoints later.
     pub segments: u64,

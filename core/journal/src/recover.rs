@@ -92,7 +92,6 @@ pub struct Report {
 
 /// Settings that guard against a full disk, damaged files and long queues.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Safeguards {
     /// Free space below which producers stop; never less than three segments. `None`: a tenth of
     /// the volume, at most 1 GiB.

@@ -33,7 +33,6 @@ pub use staging::{begin_copy, finish_copy, is_current_format};
 
 /// A stored message.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Message<'a> {
     /// Its queue.
     pub queue: &'a QueueName,

@@ -26,7 +26,6 @@ pub struct Snapshot {
 
 /// A file of a backup.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct SnapshotFile {
     /// The file's name.
     pub name: FileName,

@@ -75,7 +75,6 @@ pub fn watermark_bytes(segment_bytes: u64, volume: Volume, min_free_bytes: Optio
 
 /// Disk space as the journal accounts for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Space {
     /// Bytes for new data, outside the reserve.
     pub free_bytes: u64,

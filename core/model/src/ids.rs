@@ -32,7 +32,6 @@ pub struct LargeId(pub u64);
 
 /// What a queue is for. The kind is part of its id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum QueueKind {
     /// An ordinary queue.
     Queue = 0,

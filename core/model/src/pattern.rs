@@ -14,7 +14,6 @@ pub struct Pattern(QueueName);
 
 /// Why a pattern was refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum PatternError {
     /// The pattern breaks a rule for names.
     #[error("invalid pattern: {0}")]

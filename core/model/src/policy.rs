@@ -47,7 +47,6 @@ pub struct DelayedRetry {
 /// The broker's defaults, overridden by matching [`AddressRule`]s and then by a queue's own
 /// settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Policy {
     /// Durability, limits and dead letters.
     pub queue: QueueSettings,
@@ -261,7 +260,6 @@ impl PolicyPatch {
 
 /// Settings for every address that matches a pattern.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct AddressRule {
     /// Matches the names of queues and topics.
     pub pattern: Pattern,

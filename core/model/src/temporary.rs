@@ -5,7 +5,6 @@ use alloc::format;
 
 /// The parts of a name of the form `$temp.queue.BROKER.NONCE` or `$temp.topic.BROKER.NONCE`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Temporary {
     /// Whether it names a topic.
     pub is_topic: bool,

@@ -4,7 +4,6 @@ use crate::MAX_DEPTH;
 
 /// A decoding error. It contains no text from the input, so it is safe to log and to send back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum Error {
     /// The input ends inside a field.
     #[error("the data ends inside a field")]

@@ -175,7 +175,6 @@ macro_rules! commands {
     ($($name:ident $(<$life:lifetime>)?,)*) => {
         /// Any command.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        #[non_exhaustive]
         #[expect(clippy::enum_variant_names, reason = "the variants have the names of the protocol")]
         pub enum Command<'a> {
             /// The first command of each side. Its frame has no header.

@@ -9,7 +9,6 @@ use packhorse_model::{Content, Head, Overlay, Sequence};
 
 /// One live entry.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct EntryView<'a> {
     /// The entry's sequence number.
     pub sequence: Sequence,

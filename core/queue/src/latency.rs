@@ -50,7 +50,6 @@ impl Histogram {
 
 /// The latencies of a queue since the process started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Latency {
     /// From a message's arrival to each delivery that is not a redelivery.
     pub delivery: Histogram,

@@ -33,7 +33,6 @@ impl Limit {
 /// Capacity of a queue that is occupied by open transactions. Only the end of those transactions
 /// frees it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct OpenWork {
     /// The messages that open transactions have sent fill the queue by themselves, so consumers
     /// cannot free any capacity.
@@ -44,7 +43,6 @@ pub struct OpenWork {
 
 /// The oldest ready messages that a queue would drop under other limits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Overflow {
     /// The messages above the limit on their number.
     pub excess_messages: u64,

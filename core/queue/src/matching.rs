@@ -76,7 +76,6 @@ pub(crate) struct Matcher {
 
 /// Statistics of selectors, groups and last values in one queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct MatchingStats {
     /// Consumers with a selector, without browsers.
     pub selector_consumers: u64,

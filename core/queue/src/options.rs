@@ -6,7 +6,6 @@ use packhorse_selector::Selector;
 
 /// Which messages a consumer gets, and its rank among the consumers of its queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ConsumerOptions {
     /// The consumer gets only messages that match.
     pub selector: Option<Arc<Selector>>,

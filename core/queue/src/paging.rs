@@ -31,7 +31,6 @@ use pages::Page;
 
 /// How much of a queue stays in memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Window {
     /// Paging begins when more waiting entries than this are in memory.
     pub entries: u64,

@@ -57,7 +57,6 @@ pub struct RegexError {
 
 /// Why it is unknown whether a name matches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum MatchError {
     /// The match was abandoned after [`MAX_BACKTRACKS`] steps.
     #[error("the match needs more than {MAX_BACKTRACKS} backtracking steps")]

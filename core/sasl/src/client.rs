@@ -9,7 +9,6 @@ use core::fmt;
 
 /// What a client can log in with. The default is an anonymous login.
 #[derive(Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Credentials {
     /// A user name and its password. With these, the client never falls back to another identity.
     pub password: Option<(String, String)>,
@@ -93,7 +92,6 @@ impl fmt::Debug for Credentials {
 
 /// Why the client gave up a login.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum ClientError {
     /// The credentials suit none of the server's mechanisms.
     #[error(

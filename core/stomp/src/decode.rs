@@ -13,7 +13,6 @@ const REFERENCE_HEADERS: [&str; 4] = ["destination", "reply-to", "correlation-id
 
 /// Limits on one frame.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct Limits {
     /// Size of the command and all headers.
     pub head_bytes: usize,
@@ -35,7 +34,6 @@ impl Default for Limits {
 
 /// A violation of the protocol or of a limit. It never quotes a header that could be a password.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 #[expect(missing_docs, reason = "each variant has its message")]
 pub enum Error {
     #[error("{0:?} is not a STOMP command")]

@@ -5,7 +5,6 @@ use std::ops::Range;
 
 /// The first line of a frame.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Command {
     /// Opens a connection. `STOMP` is another name for it.
     #[default]

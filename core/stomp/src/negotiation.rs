@@ -4,7 +4,6 @@ use std::fmt;
 
 /// A version of the protocol.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum Version {
     /// No escapes, heart-beats or `NACK`.
     #[default]
@@ -42,7 +41,6 @@ impl Version {
 
 /// One side's `heart-beat` header. An interval of 0 means none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct HeartBeat {
     /// The interval at which this side sends, in milliseconds.
     pub send_ms: u64,

@@ -15,7 +15,6 @@ macro_rules! meta_kinds {
         /// A store keeps values of every kind, including kinds that are not listed here. Keys and
         /// values are specified in `docs/formats`.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        #[non_exhaustive]
         #[repr(u8)]
         pub enum MetaKind {
             $($(#[$doc])* $name = $number,)*

@@ -10,7 +10,6 @@ use packhorse_model::{Head, QueueId, Sequence};
 ///
 /// `count` and `bytes` are exact. The other fields may still include entries that are gone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Summary {
     /// The priority level.
     pub level: u8,
@@ -89,7 +88,6 @@ impl Summary {
 /// once. A page has no suspect, and no entry that a branch holds, that is moving over a lane, or
 /// whose overlay says that it is leaving.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RecoveredPage {
     /// The queue.
     pub queue: QueueId,

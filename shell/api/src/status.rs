@@ -146,7 +146,6 @@ pub struct BlockedProducers {
 /// The background check of stored messages.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
-#[non_exhaustive]
 pub struct ScrubStatus {
     /// Complete passes since the start.
     pub passes: u64,
@@ -159,7 +158,6 @@ pub struct ScrubStatus {
 /// Journal compaction since the start.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
-#[non_exhaustive]
 pub struct CompactionStatus {
     /// Number of segments that compaction has emptied.
     pub segments: u64,
@@ -174,7 +172,6 @@ pub struct CompactionStatus {
 /// Space on the volume of the data directory.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
-#[non_exhaustive]
 pub struct DiskStatus {
     /// Space for new data, not counting the reserve.
     pub free_bytes: u64,
@@ -218,7 +215,6 @@ impl DatabaseStatus {
 /// The processes of this node and the replicas of its database, usually at most a second ago.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
-#[non_exhaustive]
 pub struct Redundancy {
     /// AMQP address of the process that has the lease; null if there is none.
     pub holder: Option<String>,
@@ -243,7 +239,6 @@ pub struct Redundancy {
 /// The resources of the broker's process. What the system does not report or limit is null.
 #[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
-#[non_exhaustive]
 pub struct ProcessStatus {
     /// Resident memory.
     pub resident_bytes: Option<u64>,

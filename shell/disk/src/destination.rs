@@ -10,7 +10,6 @@ use std::path::{Path, PathBuf};
 
 /// Why a backup or a salvage has failed.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum CopyError {
     /// The target is unsuitable, for this reason.
     #[error("{0}")]

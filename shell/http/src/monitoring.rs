@@ -7,7 +7,6 @@ use crate::{ProcessStatus, TraceCollector};
 use packhorse_broker::{Command, QueueFilter, Reply, Survey, SurveyQuery};
 
 /// What the server observes besides the broker's status. Start from the default and assign fields.
-#[non_exhaustive]
 pub struct Monitoring {
     /// Maximum number of queues with series of their own in `/metrics`.
     pub max_queues: usize,

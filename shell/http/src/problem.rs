@@ -72,7 +72,9 @@ impl From<packhorse_access::Error> for Problem {
             ErrorKind::Invalid => (StatusCode::BAD_REQUEST, "invalid-argument"),
             ErrorKind::NotFound => (StatusCode::NOT_FOUND, "not-found"),
             ErrorKind::Conflict | ErrorKind::Limit => (StatusCode::CONFLICT, "conflict"),
-            _ => (StatusCode::SERVICE_UNAVAILABLE, "users-unavailable"),
+            ErrorKind::Storage | ErrorKind::Unavailable => {
+                (StatusCode::SERVICE_UNAVAILABLE, "users-unavailable")
+            }
         };
         Problem::new(status, code, error.text)
     }

@@ -44,7 +44,6 @@ pub enum Progress {
 
 /// Counts messages, including those that prepared branches add.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Tally {
     /// Messages so far.
     pub messages: u64,

@@ -12,7 +12,6 @@ const USERS_FILE: &str = "users.toml";
 
 /// Where a broker is stored.
 #[derive(Clone)]
-#[non_exhaustive]
 pub enum Location {
     /// A data directory.
     Journal(PathBuf),

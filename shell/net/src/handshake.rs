@@ -17,7 +17,6 @@ const MAX_TLS_BYTES: usize = 24 << 10;
 
 /// What a listener runs between TCP and the protocol.
 #[derive(Clone, Default)]
-#[non_exhaustive]
 pub struct Layers {
     /// TLS, with the configuration that is current when a connection arrives.
     pub tls: Option<SharedServerTls>,

@@ -22,7 +22,6 @@ use std::time::Duration;
 
 /// Limits of the handshake thread.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct HandshakeLimits {
     /// Maximum connections of the process, including those in a handshake.
     pub connections: usize,

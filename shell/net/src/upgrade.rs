@@ -15,7 +15,6 @@ const MAX_REQUEST_BYTES: usize = 16 << 10;
 
 /// The rules of a WebSocket listener.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct WebSocketOptions {
     /// Accepted subprotocols, in order of preference. A client may also offer none.
     pub subprotocols: &'static [&'static str],

@@ -33,7 +33,6 @@ use std::io;
 
 /// Where a file system keeps its data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Medium {
     /// In memory, until it is unmounted.
     Memory,

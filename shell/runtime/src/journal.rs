@@ -290,7 +290,7 @@ pub(crate) fn warn_about_medium(data: &Path, subdirectory: &str) {
             "the journal in {dir} is on a network file system, so confirmed messages are safe only if its server \
              honors flushes and no other machine uses the directory; prefer a block device or PostgreSQL"
         ),
-        _ => {}
+        Medium::Other => {}
     }
 }
 

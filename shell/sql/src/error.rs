@@ -5,7 +5,6 @@ use std::io;
 
 /// What an error means for the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ErrorKind {
     /// The URL, the login, the role's rights or the server's settings are wrong.
     Config,
@@ -26,7 +25,6 @@ pub enum ErrorKind {
 /// An error with one sentence for the operator.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
-#[non_exhaustive]
 pub struct Error {
     /// What it means for the process.
     pub kind: ErrorKind,

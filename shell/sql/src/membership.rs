@@ -65,7 +65,6 @@ const PASS_OUTBOX: &str = "
 
 /// Where a process accepts AMQP.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct MemberAddress {
     /// An empty host is announced as the address that the database sees.
     pub host: String,
@@ -79,7 +78,6 @@ pub struct MemberAddress {
 
 /// The other processes of a database, at one moment.
 #[derive(Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ClusterView {
     /// The secret with which nodes log in to each other.
     pub secret: String,

@@ -28,7 +28,6 @@ const MAX_REQUESTS: usize = 1024;
 
 /// Which of the other nodes get a request.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub enum Recipient {
     /// The node that has prepared the branch, or else one that has completed it.
     OwnerOf(Xid),

@@ -33,7 +33,6 @@ const WAS_REPLICATED: &str = "
 
 /// What keeps commits when the database's machine is lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Replication {
     /// The database has no replica so far. This becomes [`Replication::Sync`] when it gets one.
     Auto,

@@ -49,7 +49,6 @@ const STACK_BYTES: usize = 16 << 20;
 
 /// How to open a store.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct OpenOptions {
     /// The number of shards, at least one.
     pub shards: u16,

@@ -15,7 +15,6 @@ use std::sync::Arc;
 
 /// The PEM files of a client.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ClientOptions {
     /// Trusted issuers, or the server's own certificate. Without this, the system's roots are
     /// trusted.
@@ -33,7 +32,6 @@ pub struct ClientOptions {
 
 /// The checks of a server's certificate. The weaker ones exist for PostgreSQL's `sslmode`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Verification {
     /// The issuer, the validity period and the host name.
     #[default]

@@ -12,7 +12,6 @@ use std::time::{Duration, SystemTime};
 
 /// The PEM files of a server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ServerOptions {
     /// The certificate and any intermediate certificates.
     pub cert_file: PathBuf,
@@ -77,7 +76,6 @@ fn system_time(time: UnixTime) -> SystemTime {
 
 /// A loaded server configuration.
 #[derive(Clone)]
-#[non_exhaustive]
 pub struct ServerTls {
     /// The configuration for new connections.
     pub config: Arc<ServerConfig>,

@@ -21,7 +21,6 @@ const WALL_MS: i64 = 1_767_225_600_000;
 
 /// The settings of a broker that matter to its peers.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct NodeSetup {
     /// The broker's bridges and cluster membership.
     pub network: NetworkOptions,

@@ -14,7 +14,6 @@ use crate::limits::Limits;
 
 /// A protocol event. Each frame yields at most one, in the order of the input.
 #[derive(Debug)]
-#[non_exhaustive]
 pub enum Event<'i> {
     /// Server: the client chose a mechanism. Answer with `sasl_challenge` or `sasl_outcome`; until
     /// then nothing further is read.

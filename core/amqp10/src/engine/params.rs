@@ -183,7 +183,6 @@ pub struct Sent {
 /// A command that is invalid in the current state. It has no effect, unless its variant says
 /// otherwise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum Misuse {
     /// The connection is not open, or closing.
     #[error("the connection is not open")]

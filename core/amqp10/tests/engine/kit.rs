@@ -487,7 +487,6 @@ impl Rig {
                     if answered { " answered" } else { "" }
                 )
             }
-            other => panic!("an event the rig does not know: {other:?}"),
         }
     }
 

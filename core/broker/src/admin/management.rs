@@ -38,7 +38,6 @@ fn nodes_behind(cx: &Context) -> Vec<String> {
 }
 
 impl Management {
-    #[deny(clippy::wildcard_enum_match_arm)]
     pub(super) fn run(&mut self, cx: &mut Context, id: u64, command: ManagementCommand) {
         match command {
             ManagementCommand::Nodes => {
@@ -94,8 +93,6 @@ impl Management {
                 }
                 reply(cx, id, ManagementReply::Sent);
             }
-
-            _ => unreachable!("every ManagementCommand has an arm"),
         }
     }
 

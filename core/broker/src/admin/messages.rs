@@ -27,7 +27,6 @@ pub(super) struct Insertion {
 }
 
 impl Executor<'_> {
-    #[deny(clippy::wildcard_enum_match_arm)]
     pub(super) fn on_message_command(
         &mut self,
         id: u64,
@@ -87,7 +86,6 @@ impl Executor<'_> {
                 ));
                 self.finish(id, 0, None)
             }
-            _ => unreachable!("every MessageCommand has an arm"),
         }
     }
 
@@ -127,7 +125,6 @@ impl Executor<'_> {
         self.continue_when_durable(CommandStep::Run(retry()).of(id))
     }
 
-    #[deny(clippy::wildcard_enum_match_arm)]
     pub(super) fn authorize_messages(
         &self,
         user: &Principal,
@@ -180,8 +177,6 @@ impl Executor<'_> {
                     .iter()
                     .try_for_each(|message| self.authorize_content(user, message))
             }
-            MessageCommand::Remove { .. } => unreachable!("every Removal has an arm"),
-            _ => unreachable!("every MessageCommand has an arm"),
         }
     }
 
@@ -208,7 +203,6 @@ impl Executor<'_> {
         self.find(target).is_err().then_some(target)
     }
 
-    #[deny(clippy::wildcard_enum_match_arm)]
     fn remove(
         &mut self,
         id: u64,
@@ -239,7 +233,6 @@ impl Executor<'_> {
                 },
                 edited,
             ),
-            _ => unreachable!("every Removal has an arm"),
         };
 
         let mut progress = Move::new(self.find(&to)?);

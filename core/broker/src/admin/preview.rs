@@ -17,7 +17,6 @@ use packhorse_queue::Queue;
 const TRIMMING_SLACK_DIVISOR: u64 = 64;
 
 impl Executor<'_> {
-    #[deny(clippy::wildcard_enum_match_arm)]
     pub(super) fn preview(
         &self,
         user: &Principal,
@@ -35,7 +34,6 @@ impl Executor<'_> {
             ProposedChange::UpdateQueue { name, set, unset } => {
                 self.revise_queue(user, name, set, unset)?
             }
-            _ => unreachable!("every ProposedChange has an arm"),
         };
 
         let mut slice = PreviewSlice::default();

@@ -18,7 +18,6 @@ use packhorse_queue::entry::State;
 const FOUND_CONTENT_BYTES: u64 = 16 << 10;
 
 impl Executor<'_> {
-    #[deny(clippy::wildcard_enum_match_arm)]
     pub(super) fn run_retained(
         &mut self,
         id: u64,
@@ -45,7 +44,6 @@ impl Executor<'_> {
                 (*queue, query)
             }
             RetainedCommand::Erase(queue, sequences) => (*queue, Query::Erase(sequences.clone())),
-            _ => unreachable!("every RetainedCommand has an arm"),
         };
 
         if !self.cx.owns(queue) {

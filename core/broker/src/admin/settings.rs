@@ -16,7 +16,6 @@ use packhorse_model::{
 use packhorse_network::lanes::node_name;
 
 impl Executor<'_> {
-    #[deny(clippy::wildcard_enum_match_arm)]
     pub(super) fn authorize_settings(
         &self,
         user: &Principal,
@@ -64,11 +63,9 @@ impl Executor<'_> {
                 ErrorKind::Unauthorized,
                 "this command needs the role admin",
             )),
-            _ => unreachable!("every SettingsCommand has an arm"),
         }
     }
 
-    #[deny(clippy::wildcard_enum_match_arm)]
     pub(super) fn run_settings(
         &mut self,
         id: u64,
@@ -89,7 +86,6 @@ impl Executor<'_> {
             SettingsCommand::Rules | SettingsCommand::SetRules(_) => {
                 Ok(Some(Reply::Rules(self.topology.rules().into())))
             }
-            _ => unreachable!("every SettingsCommand has an arm"),
         }
     }
 

@@ -65,7 +65,6 @@ impl Executor<'_> {
         all.into_iter().flatten().chain(named)
     }
 
-    #[deny(clippy::wildcard_enum_match_arm)]
     fn passes(&self, filter: &QueueFilter, queue: &Queue, statistics: &QueueStatistics) -> bool {
         match filter {
             QueueFilter::Lasting => !queue.id().is_transient(),
@@ -74,7 +73,6 @@ impl Executor<'_> {
                 text.is_empty() || queue.name().as_str().to_lowercase().contains(text)
             }
             QueueFilter::Stuck => statistics.symptom().is_some(),
-            _ => unreachable!("every QueueFilter has an arm"),
         }
     }
 

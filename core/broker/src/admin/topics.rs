@@ -24,7 +24,6 @@ use packhorse_selector::Selector;
 use std::sync::Arc;
 
 impl Executor<'_> {
-    #[deny(clippy::wildcard_enum_match_arm)]
     pub(super) fn run_topic_command(
         &mut self,
         id: u64,
@@ -84,7 +83,6 @@ impl Executor<'_> {
                 self.delete_subscription(id, user, &name, force)
             }
             TopicCommand::Totals(limit) => reply(TopicReply::Totals(self.topic_totals(limit))),
-            _ => unreachable!("every TopicCommand has an arm"),
         }
     }
 

@@ -13,7 +13,6 @@ use packhorse_model::{ProducerKey, ProducerRecord, QueueId, SortedSet};
 const MAX_REPORTS: usize = 10;
 
 impl Executor<'_> {
-    #[deny(clippy::wildcard_enum_match_arm)]
     pub(super) fn answer_trace(&self, user: &Principal, query: &TraceQuery) -> TraceReply {
         match query {
             TraceQuery::Producers(keys) => {
@@ -21,7 +20,6 @@ impl Executor<'_> {
                 TraceReply::Producers(keys.iter().copied().map(record).collect())
             }
             TraceQuery::Unroutable(id) => TraceReply::Unroutable(self.find_unroutable(user, id)),
-            _ => unreachable!("every TraceQuery has an arm"),
         }
     }
 

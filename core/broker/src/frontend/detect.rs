@@ -24,7 +24,6 @@ impl AnyFrontend {
     /// Creates the front end for a socket that a listener has accepted. `origin` is the template
     /// for the addresses of its links, which fill in `link` and `generation`. `secret` must never
     /// be revealed to a peer.
-    #[deny(clippy::wildcard_enum_match_arm)]
     pub(crate) fn accept(
         broker: &Broker<'_>,
         origin: LinkRef,
@@ -63,7 +62,6 @@ impl AnyFrontend {
                     stomp::Connection::new(broker, session, output, security.websocket);
                 AnyFrontend::Stomp(Box::new(connection))
             }
-            _ => unreachable!("every Protocol has an arm"),
         }
     }
 

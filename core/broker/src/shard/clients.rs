@@ -5,7 +5,6 @@ use packhorse_engine::command::{ClientCommand, ClientFilter, ClientKind, ClientR
 use packhorse_model::{ConnectionId, sort_by};
 use packhorse_session::links::Broker;
 
-#[deny(clippy::wildcard_enum_match_arm)]
 pub(super) fn execute(
     connections: &mut Connections,
     broker: &mut Broker<'_>,
@@ -24,7 +23,6 @@ pub(super) fn execute(
             }
             found
         }
-        _ => unreachable!("every ClientCommand has an arm"),
     }
 }
 

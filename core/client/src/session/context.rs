@@ -13,7 +13,6 @@ use packhorse_amqp10::transaction::TxStatus;
 
 /// Something that the caller must act on.
 #[derive(Debug)]
-#[non_exhaustive]
 pub enum Notice {
     /// The command with this ticket has finished.
     Done(u64, Result<Reply, Error>),
@@ -23,7 +22,6 @@ pub enum Notice {
 
 /// The result of a successful command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Reply {
     /// The command has no further result.
     Done,

@@ -12,7 +12,6 @@ use packhorse_amqp10::message::{Layout, MessageView, Section};
 
 /// A message for the application.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Incoming {
     /// The key for settling it.
     pub key: DeliveryKey,

@@ -10,7 +10,6 @@ use packhorse_amqp10::rollback::Tag;
 
 /// The settings of a [`Machine`](super::Machine).
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Config {
     /// Random bytes, from which the ids of the client session and its producers derive.
     pub id: [u8; 16],

@@ -36,7 +36,6 @@ const ENTRY_BYTES: usize = 256;
 
 /// An encoded message to send.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Outgoing {
     /// The sections before the body, and at least the descriptor of the body.
     pub head: Vec<u8>,

@@ -23,7 +23,6 @@ const SHARED_SUBSCRIPTIONS: &str = "SHARED-SUBS";
 
 /// What a consumer attaches to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Origin {
     /// Takes messages from a queue or topic.
     Consume(Address),

@@ -104,7 +104,6 @@ impl fmt::Debug for Xid {
 
 /// An XA verb for one branch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum XaVerb {
     /// `xa_start`, with the time allowed until prepare. Zero selects the broker's default.
     Start(Duration),

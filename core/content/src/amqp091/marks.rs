@@ -13,7 +13,6 @@ pub const DELAY_HEADER: &str = "x-delay";
 
 /// The purpose of an annotation. Its value is up to the broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Mark {
     /// The route of a dead letter, in its overlay.
     DeadLetterRoute,

@@ -2,7 +2,6 @@
 
 /// The definitions that the nodes of a cluster share, as one node has them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct CatalogReport {
     /// The number of definitions, without deleted ones.
     pub definitions: u64,
@@ -21,7 +20,6 @@ pub struct CatalogReport {
 
 /// The health of a cluster's log, as one node sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct LogReport {
     /// The log's identity, or 0 if the node has never been in one.
     pub id: u64,
@@ -41,7 +39,6 @@ pub struct LogReport {
 
 /// A member of a cluster's log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct LogMember {
     /// The node's name.
     pub name: String,
@@ -60,7 +57,6 @@ pub struct LogMember {
 
 /// A definition of which each node keeps its own version.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct CatalogConflict {
     /// What it defines, such as `queue` or `user`.
     pub kind: &'static str,
@@ -74,7 +70,6 @@ pub struct CatalogConflict {
 
 packhorse_lane::wire_struct! {
     /// A setting that can remove waiting messages when it comes into force.
-    #[non_exhaustive]
     pub struct Hazard {
         /// The setting with its value, for operators.
         pub setting: String,

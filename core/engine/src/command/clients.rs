@@ -5,7 +5,6 @@ use std::fmt;
 
 /// A command about connections, sessions or links.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ClientCommand {
     /// Lists the matching connections, sessions or links in the order of their ids.
     List(ClientKind, ClientFilter),
@@ -57,7 +56,6 @@ impl fmt::Display for ClientId {
 
 /// Producers that wait because of one destination, or because of the disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Blocked {
     /// The address of the full queue or topic, or `None` if the data disk is full.
     pub address: Option<String>,
@@ -75,7 +73,6 @@ impl Blocked {
 
 /// Selects connections, sessions or links. The default matches all.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ClientFilter {
     /// Only those with one of these ids, unless it is empty.
     pub ids: Vec<ClientId>,
@@ -93,7 +90,6 @@ pub struct ClientFilter {
 
 /// A connection, a session or a link.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ClientReport {
     /// The id of the connection, session or link.
     pub id: ClientId,
@@ -124,7 +120,6 @@ impl ClientReport {
 
 /// The other end of a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ConnectionReport {
     /// The peer's network address.
     pub peer: String,
@@ -171,7 +166,6 @@ impl ConnectionReport {
 
 /// One link.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct LinkReport {
     /// The link's session.
     pub session: ClientId,

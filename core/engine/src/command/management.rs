@@ -8,7 +8,6 @@ pub const MAX_MANAGEMENT_BYTES: usize = 4 << 20;
 
 /// A step of a management request between two nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ManagementCommand {
     /// Lists the other nodes. Answered by [`ManagementReply::Nodes`].
     Nodes,
@@ -33,7 +32,6 @@ pub enum ManagementCommand {
 
 /// The reply to a [`ManagementCommand`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ManagementReply {
     /// The other nodes, including those that are down.
     Nodes {

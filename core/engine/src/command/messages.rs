@@ -12,7 +12,6 @@ use std::borrow::Cow;
 
 /// What to do with the messages of a queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum MessageCommand {
     /// Reads the next messages and changes nothing. Answered by [`MessageReply::Slice`].
     Scan(Scan),
@@ -46,7 +45,6 @@ pub enum MessageCommand {
 
 /// What a purge or a deletion must leave. The default has no limits.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RemovalLimits {
     /// A purge leaves the messages from this sequence number on.
     pub keeps_from: Option<Sequence>,
@@ -58,7 +56,6 @@ pub struct RemovalLimits {
 /// What becomes of removed messages. After a crash, a moved or retried message is in exactly one of
 /// the two queues.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Removal {
     /// The messages are discarded.
     Delete,
@@ -77,7 +74,6 @@ pub enum Removal {
 
 /// The part of a queue to read.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Scan {
     /// The lowest sequence number.
     pub from: Sequence,
@@ -115,7 +111,6 @@ impl Default for Scan {
 
 /// The reply to a [`MessageCommand`].
 #[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
 pub enum MessageReply {
     /// Messages in sequence order.
     Slice(Box<Slice>),
@@ -134,7 +129,6 @@ pub enum MessageReply {
 
 /// The result of a [`Scan`].
 #[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
 pub struct Slice {
     /// The queue at the time of the scan.
     pub queue: QueueReport,
@@ -164,7 +158,6 @@ impl Slice {
 
 /// One message in a queue.
 #[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
 pub struct MessageReport {
     /// The message's sequence number.
     pub sequence: Sequence,
@@ -326,7 +319,6 @@ pub struct ConsumerReport {
 
 /// A consumer with an unsettled message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Holder {
     /// The consumer's link.
     pub link: ClientId,
@@ -349,7 +341,6 @@ impl Holder {
 
 /// The reply to [`MessageCommand::Explain`].
 #[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
 pub struct Diagnosis {
     /// The queue.
     pub queue: QueueReport,

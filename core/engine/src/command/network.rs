@@ -5,7 +5,6 @@ use packhorse_model::BrokerId;
 
 /// A command about other brokers. Any shard takes it, and the reply covers the whole node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum NetworkCommand {
     /// Replaces the settings that come from the configuration. Answered by [`NetworkReply::Done`].
     Configure(Box<NetworkOptions>),
@@ -90,7 +89,6 @@ pub enum NetworkCommand {
 /// After its lease, a hold stops nothing, and *lapses* when the first message leaves. It also
 /// lapses when the node stops. All later steps are then refused.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct HoldRequest {
     /// Identifies the hold, together with `queue`.
     pub id: u64,
@@ -116,7 +114,6 @@ pub enum HoldStep {
 
 /// Selects lanes. A field that is `None` matches all.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct LaneFilter {
     /// Only the lane with this id.
     pub id: Option<String>,
@@ -132,7 +129,6 @@ pub struct LaneFilter {
 
 /// The reply to a [`NetworkCommand`].
 #[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
 pub enum NetworkReply {
     /// The command has taken effect.
     Done,
@@ -305,7 +301,6 @@ impl Stall {
 
 /// Statistics of one lane, or sums over several. Totals count from the start of the process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Traffic {
     /// Number of lanes.
     pub lanes: u64,
@@ -351,7 +346,6 @@ impl Traffic {
 
 /// One bridge that this broker dials.
 #[derive(Clone, Debug, Default, PartialEq)]
-#[non_exhaustive]
 pub struct BridgeReport {
     /// The definition, without the password.
     pub definition: Bridge,
@@ -376,7 +370,6 @@ pub struct BridgeReport {
 
 /// One end of a lane, which carries the messages of one queue from one broker to another.
 #[derive(Clone, Debug, Default, PartialEq)]
-#[non_exhaustive]
 pub struct LaneReport {
     /// The lane's id, which consists of letters, digits and hyphens.
     pub id: String,
@@ -402,7 +395,6 @@ pub struct LaneReport {
 
 /// The cluster as one node sees it.
 #[derive(Clone, Debug, Default, PartialEq)]
-#[non_exhaustive]
 pub struct ClusterReport {
     /// The cluster's name, or `None` if the node is in none.
     pub name: Option<String>,
@@ -428,7 +420,6 @@ pub struct ClusterReport {
 
 /// Another node of the cluster.
 #[derive(Clone, Debug, Default, PartialEq)]
-#[non_exhaustive]
 pub struct PeerReport {
     /// The node's name. A seed that has not answered has none.
     pub node: Option<String>,

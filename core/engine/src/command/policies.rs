@@ -5,7 +5,6 @@ use packhorse_model::{PolicyPatch, host_prefix};
 
 /// Identifies a policy.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct PolicyId {
     /// The name of the virtual host.
     pub vhost: String,
@@ -54,7 +53,6 @@ impl std::fmt::Display for PolicyId {
 ///
 /// Of the matching policies, only the one with the highest priority applies.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct PolicyDefinition {
     /// Identifies the policy.
     pub id: PolicyId,
@@ -102,7 +100,6 @@ impl PolicyDefinition {
 
 /// The policies that apply to a queue, a topic or an exchange.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct AppliedPolicies {
     /// The name of the ordinary policy.
     pub policy: Option<String>,
@@ -118,7 +115,6 @@ pub struct AppliedPolicies {
 ///
 /// A change is answered when it is durable, and in force for all queues of the reachable nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum PolicyCommand {
     /// Lists the policies that the user may see, in one virtual host or in all. Answered by
     /// [`PolicyReply::List`].
@@ -142,7 +138,6 @@ pub enum PolicyCommand {
 
 /// The reply to a [`PolicyCommand`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum PolicyReply {
     /// Policies, ordered by [`PolicyId::key`].
     List(Vec<PolicyDefinition>),

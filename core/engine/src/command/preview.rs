@@ -6,7 +6,6 @@ use packhorse_queue::Overflow;
 
 /// A change of settings that has not been made.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ProposedChange {
     /// As [`super::PolicyCommand::Put`].
     PutPolicy(Box<PolicyDefinition>),
@@ -25,7 +24,6 @@ pub enum ProposedChange {
 
 /// What a change would do to some queues of one shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct PreviewSlice {
     /// The queues that the change affects, and that the user may see.
     pub queues: Vec<QueuePreview>,
@@ -35,7 +33,6 @@ pub struct PreviewSlice {
 
 /// What a change would do to one queue. The counts cover this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct QueuePreview {
     /// The queue's name.
     pub name: String,
@@ -59,7 +56,6 @@ pub struct QueuePreview {
 
 /// A number of messages, and their total size.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct MessageVolume {
     /// The number of messages.
     pub messages: u64,
@@ -69,7 +65,6 @@ pub struct MessageVolume {
 
 /// One setting or key of RabbitMQ, before and after a change.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct SettingPreview {
     /// The name of the setting or key.
     pub name: &'static str,
@@ -81,7 +76,6 @@ pub struct SettingPreview {
 
 /// The value of a setting, and where it comes from.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct SourcedValue {
     /// The value as text, unless the setting is unset.
     pub value: Option<String>,
@@ -91,7 +85,6 @@ pub struct SourcedValue {
 
 /// A layer of a queue's settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum SettingSource {
     /// The broker's defaults.
     Default,

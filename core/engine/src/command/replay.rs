@@ -9,7 +9,6 @@ use packhorse_model::{Overlay, Sequence};
 
 /// A command about replays and restores. Any shard accepts it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ReplayCommand {
     /// Begins to replay what the queue has retained on all nodes. Answered by [`ReplayReply::Job`]
     /// once the replay would continue after a crash.
@@ -39,7 +38,6 @@ impl ReplayCommand {
 
 /// Which messages to bring back, and where. The default is all of them, into their own queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ReplayRequest {
     /// Only messages that left the queue at this time or later, in milliseconds since 1970.
     pub since_ms: Option<u64>,
@@ -66,7 +64,6 @@ pub struct ReplayRequest {
 
 /// The reply to a [`ReplayCommand`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ReplayReply {
     /// One job.
     Job(Box<ReplayReport>),
@@ -78,7 +75,6 @@ pub enum ReplayReply {
 
 /// How far a replay or a restore is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ReplayState {
     /// The job is counting, copying or waiting.
     #[default]
@@ -93,7 +89,6 @@ pub enum ReplayState {
 
 /// A replay or a restore.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ReplayReport {
     /// A random number of 48 bits. Replayed messages carry it as decimal text.
     pub id: u64,
@@ -129,7 +124,6 @@ pub struct ReplayReport {
 
 /// Something that an operator has removed, and that a restore brings back.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Restorable {
     /// The queue's name.
     pub queue: String,

@@ -8,7 +8,6 @@ use packhorse_model::{QueueId, Sequence};
 /// A deleted queue keeps its retained messages, so one name can stand for several queues.
 /// [`RetainedCommand::Queues`] finds their ids, which the other commands take on any shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum RetainedCommand {
     /// Lists the existing and deleted queues of this name that the user may browse or manage, or
     /// all that the user may browse (per shard). Answered by [`RetainedReply::Queues`].
@@ -35,7 +34,6 @@ impl From<RetainedCommand> for Command {
 
 /// The retained messages to read. The default is all of them, without content.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RetainedRange {
     /// The lowest sequence number.
     pub from: Sequence,
@@ -51,7 +49,6 @@ pub struct RetainedRange {
 
 /// The reply to a [`RetainedCommand`].
 #[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
 pub enum RetainedReply {
     /// Queues, in no particular order.
     Queues(Vec<RetentionReport>),
@@ -63,7 +60,6 @@ pub enum RetainedReply {
 
 /// What one existing or deleted queue retains.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RetentionReport {
     /// The queue's id.
     pub id: QueueId,
@@ -110,7 +106,6 @@ impl RetentionReport {
 
 /// The result of a scan, a search or an erasure.
 #[derive(Clone, Debug, Default, PartialEq)]
-#[non_exhaustive]
 pub struct RetainedSlice {
     /// The messages that were read.
     pub messages: Vec<RetainedReport>,
@@ -124,7 +119,6 @@ pub struct RetainedSlice {
 
 /// A retained message, and how it left its queue.
 #[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
 pub struct RetainedReport {
     /// The message. Its deliveries include the last one, and its state has no meaning.
     pub message: MessageReport,

@@ -5,7 +5,6 @@ use packhorse_model::Address;
 
 /// Copies or redirects the messages that are sent to an address.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ForwardingRule {
     /// Identifies the rule.
     pub name: String,
@@ -37,7 +36,6 @@ pub type Arguments = std::collections::BTreeMap<String, Argument>;
 
 /// A namespace for queues and exchanges.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct VirtualHost {
     /// What clients give when they connect.
     pub name: String,
@@ -63,7 +61,6 @@ pub struct HostMetadata {
 
 /// How clients of AMQP 0-9-1 must declare a queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct QueueDeclaration {
     /// The `durable` flag, which a repeated declaration must match. The broker stores the queue
     /// either way.
@@ -81,7 +78,6 @@ pub struct QueueDeclaration {
 
 /// An exchange of AMQP 0-9-1.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ExchangeDefinition {
     /// Identifies the exchange.
     pub name: String,
@@ -108,7 +104,6 @@ pub struct ExchangeDefinition {
 
 /// Connects an exchange to a queue or to another exchange.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct BindingDefinition {
     /// The exchange that the messages come from.
     pub source: String,
@@ -124,7 +119,6 @@ pub struct BindingDefinition {
 
 /// What an import is about to add, as far as limits apply to it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ImportPlan {
     /// The new and changed virtual hosts.
     pub hosts: Vec<VirtualHost>,
@@ -148,7 +142,6 @@ pub struct ImportPlan {
 /// Only the commands on one queue and `Policies` are open to users who are not administrators.
 /// Changes are answered when they are durable, and in force on the reachable nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum RoutingCommand {
     /// Lists the rules in name order. Answered by [`RoutingReply::Rules`].
     RuleList,
@@ -218,7 +211,6 @@ pub enum RoutingCommand {
 
 /// The reply to a [`RoutingCommand`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum RoutingReply {
     /// All rules.
     Rules(Vec<ForwardingRule>),

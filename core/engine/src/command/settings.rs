@@ -5,7 +5,6 @@ use packhorse_model::{AddressRule, Policy, PolicyPatch, QueueId};
 
 /// A command about address rules or the settings of a queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum SettingsCommand {
     /// As [`crate::command::Command::QueuePut`], with any setting.
     Declare {
@@ -50,7 +49,6 @@ pub enum SettingsCommand {
 
 /// The settings of an address, and where they come from.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct SettingsReport {
     /// The name of the queue or topic.
     pub name: String,

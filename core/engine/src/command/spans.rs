@@ -5,7 +5,6 @@ use packhorse_model::{QueueName, Sequence};
 
 /// The time from a message's arrival at the broker to an event in a queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Span {
     /// The context that the message carries.
     pub parent: TraceParent,
@@ -32,7 +31,6 @@ pub struct Span {
 
 /// What a queue did with a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum SpanEvent {
     /// The queue took the message, possibly as part of a transaction.
     Enqueue,
@@ -54,7 +52,6 @@ pub enum SpanEvent {
 
 /// The spans that a shard has recorded since it was last asked.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Spans {
     /// The spans, oldest first.
     pub spans: Vec<Span>,

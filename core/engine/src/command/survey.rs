@@ -12,7 +12,6 @@ const HELD_MS: u64 = 30_000;
 
 /// Which queues to report, and in which order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct SurveyQuery {
     /// The queues to consider.
     pub filter: QueueFilter,
@@ -62,7 +61,6 @@ impl SurveyQuery {
 
 /// A subset of the queues.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum QueueFilter {
     /// All but temporary queues, whose names never repeat.
     #[default]
@@ -77,7 +75,6 @@ pub enum QueueFilter {
 
 /// An order of queues. Names ascend and numbers descend.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum QueueOrder {
     /// By name.
     #[default]
@@ -139,7 +136,6 @@ impl QueueOrder {
 /// The statistics of one queue or of several. For several queues, the counters are sums and the
 /// ages are maxima.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct QueueStatistics {
     /// Counts by state, and totals.
     pub counters: Counters,
@@ -228,7 +224,6 @@ impl QueueStatistics {
 
 /// One queue of a [`Survey`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct SurveyedQueue {
     /// The queue's id.
     pub id: QueueId,
@@ -259,7 +254,6 @@ impl SurveyedQueue {
 
 /// The answer to a [`SurveyQuery`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Survey {
     /// The first queues in the requested order.
     pub queues: Vec<SurveyedQueue>,

@@ -4,7 +4,6 @@
 ///
 /// A subscription is named by its queue, by `CLIENT/NAME`, or by its name alone if that is unique.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum TopicCommand {
     /// Lists topics in name order. Answered by [`TopicReply::Topics`].
     List {
@@ -52,7 +51,6 @@ pub enum TopicCommand {
 
 /// The reply to a [`TopicCommand`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum TopicReply {
     /// A page, and whether more follow.
     Topics(Vec<TopicReport>, bool),
@@ -70,7 +68,6 @@ pub enum TopicReply {
 
 /// The statistics of a topic. Totals count since the start of the process.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct TopicReport {
     /// The topic's name.
     pub name: String,
@@ -88,7 +85,6 @@ pub struct TopicReport {
 
 /// What a subscription receives, and who may use it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct SubscriptionDefinition {
     /// The name of a topic, or a pattern.
     pub topic: String,
@@ -112,7 +108,6 @@ pub struct SubscriptionDefinition {
 
 /// A subscription and its backlog.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct SubscriptionReport {
     /// The name of its queue, for queue commands.
     pub queue: String,
@@ -130,7 +125,6 @@ pub struct SubscriptionReport {
 
 /// Sums over all topics and subscriptions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct TopicTotals {
     /// Temporary queues and topics, including the proxies for those of other brokers.
     pub temporary_destinations: u64,

@@ -4,7 +4,6 @@ use packhorse_model::{ProducerKey, ProducerRecord};
 
 /// A question of a trace.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum TraceQuery {
     /// Looks up the producers of messages that the caller has read. Answered by
     /// [`TraceReply::Producers`].
@@ -16,7 +15,6 @@ pub enum TraceQuery {
 
 /// The reply to a [`TraceQuery`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum TraceReply {
     /// The record of each key, or `None` if it has been dropped.
     Producers(Vec<Option<ProducerRecord>>),
@@ -27,7 +25,6 @@ pub enum TraceReply {
 
 /// A message that no queue took.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct UnroutableReport {
     /// The full name of its exchange or address.
     pub name: String,

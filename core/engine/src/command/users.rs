@@ -4,7 +4,6 @@ use packhorse_access::Users;
 
 /// A step in sharing users; see [`crate::options::NetworkOptions::shares_users`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum UserCommand {
     /// Proposes the edits of the stored users to the cluster, without waiting for its decision.
     /// `None` means that no users are stored.

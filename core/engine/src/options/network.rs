@@ -13,7 +13,6 @@ const DAY_MS: u64 = 86_400_000;
 /// What a broker needs to detect that its store was restored from a backup. After a restore, it
 /// runs no bridges and may stay out of its cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RestoreOptions {
     /// The id of the backup that the data directory was created from. If the store has not seen
     /// this id before, it has just been restored.
@@ -82,7 +81,6 @@ impl fmt::Display for HostPort {
 
 /// TLS settings of an outgoing connection. The files are PEM, and are read again for each attempt.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct DialTls {
     /// The authorities to trust. `None` means those of the system.
     pub ca_file: Option<String>,
@@ -151,7 +149,6 @@ keywords!(BridgeProtocol { Auto = "auto", Lanes = "lanes", Amqp = "amqp" });
 
 /// The definition of a bridge. Start from [`Bridge::new`] and assign fields.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Bridge {
     /// The bridge's name, which is unique on this broker.
     pub name: String,
@@ -276,7 +273,6 @@ impl Bridge {
 
 /// This node's membership of a cluster. Start from [`Cluster::new`] and assign fields.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Cluster {
     /// The cluster's name, which must be the same on all nodes.
     pub name: String,
@@ -350,7 +346,6 @@ impl Cluster {
 
 /// Settings of all lanes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct LaneOptions {
     /// How long a queue must be without active consumers before messages return to a broker that
     /// they came from.
@@ -375,7 +370,6 @@ impl Default for LaneOptions {
 
 /// Everything about other brokers that comes from the configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct NetworkOptions {
     /// Bridges of the configuration file. They take precedence over stored bridges of the same
     /// name.
@@ -414,7 +408,6 @@ pub struct ReplicaSetOptions {
 
 /// The messaging protocol of a listener.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum Protocol {
     /// AMQP 1.0.
     #[default]

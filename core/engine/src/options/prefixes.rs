@@ -2,7 +2,6 @@
 
 /// Prefixes that are removed from the addresses of clients, such as `jms.queue.`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct AddressPrefixes {
     /// Each of these precedes the name of a queue.
     pub anycast: Vec<String>,

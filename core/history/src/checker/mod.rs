@@ -76,7 +76,6 @@ impl Default for Options {
 /// How a queue spans several brokers. The history calls it by one name on all of them, and has no
 /// `Host` event for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Spread {
     /// Each producer's messages take one route to the one broker with consumers. Their order is
     /// checked within each priority.

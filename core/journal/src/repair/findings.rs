@@ -4,7 +4,6 @@ use packhorse_model::{QueueName, Sequence, Xid};
 
 /// How far an inspection has come.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Progress {
     /// Bytes read so far.
     pub read_bytes: u64,
@@ -16,7 +15,6 @@ pub struct Progress {
 
 /// The state of a store.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Findings {
     /// Queues, topics and subscriptions.
     pub queues: u64,
@@ -58,7 +56,6 @@ impl Findings {
 
 /// All messages of a queue in a range of sequences.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Messages {
     /// The queue.
     pub queue: QueueName,
@@ -74,7 +71,6 @@ pub struct Messages {
 
 /// A range of sequences that may or may not have been used.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Sequences {
     /// The queue.
     pub queue: QueueName,
@@ -86,7 +82,6 @@ pub struct Sequences {
 
 /// Consecutive blocks that are missing from the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Gap {
     /// The first missing block.
     pub first_block: u64,

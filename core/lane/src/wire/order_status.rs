@@ -7,7 +7,6 @@ use alloc::vec::Vec;
 wire_struct! {
     /// The sender's whole state towards the receiver. It replaces the previous report.
     #[derive(Copy, Default)]
-    #[non_exhaustive]
     pub struct OrderReport {
         /// The sender is the queue's home.
         pub is_home: bool,

@@ -9,7 +9,6 @@ use packhorse_model::{BrokerId, QueueName};
 
 wire_enum! {
     /// A frame about topics.
-    #[non_exhaustive]
     pub enum TopicFrame {
         /// All that the sender wants over this session. It replaces the previous list.
         1 => Interests(interests: Vec<Interest>),

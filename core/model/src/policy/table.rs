@@ -7,7 +7,6 @@ use alloc::string::{String, ToString};
 
 /// The type of a setting's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum SettingKind {
     /// True or false.
     Flag,

@@ -30,7 +30,6 @@ impl Peers {
         }
     }
 
-    #[deny(clippy::wildcard_enum_match_arm)]
     fn execute(
         &mut self,
         cx: &mut Context,
@@ -117,7 +116,6 @@ impl Peers {
             }
             NetworkCommand::ClusterStatus => Subject::Cluster,
             NetworkCommand::ClusterDrain(draining) => self.drain(cx, draining)?,
-            _ => unreachable!("every NetworkCommand has an arm"),
         };
 
         // The remaining commands reply with a report, for which all shards are surveyed. It does

@@ -110,7 +110,6 @@ impl SharedUsers {
         }
     }
 
-    #[deny(clippy::wildcard_enum_match_arm)]
     pub(super) fn execute(&mut self, cx: &mut Context, id: u64, command: UserCommand) {
         let is_shared = cx.network.shares_users && cx.network.cluster.is_some();
         let reads_catalog = matches!(command, UserCommand::Exchange(_) | UserCommand::Read);
@@ -159,7 +158,6 @@ impl SharedUsers {
                 }
                 unchanged => unchanged,
             },
-            _ => unreachable!("every UserCommand has an arm"),
         };
 
         let reply = match result {

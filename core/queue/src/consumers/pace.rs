@@ -12,7 +12,6 @@ const MIN_SPAN_MS: u64 = 1_000;
 
 /// The recent work of one consumer.
 #[derive(Clone, Copy, Debug, PartialEq)]
-#[non_exhaustive]
 pub struct Pace {
     /// Deliveries that the consumer has settled during the measurement.
     pub settled: u64,

@@ -37,7 +37,6 @@ pub struct Departure {
 
 /// An entry that has become `Moving`. It may be sent when the turn's batch is durable.
 #[derive(Clone, Debug, PartialEq)]
-#[non_exhaustive]
 pub struct Departed {
     /// The entry's number in the epoch.
     pub number: u64,

@@ -21,7 +21,6 @@ use packhorse_store::{Handover, HandoverRun, LaneOp, Op, Run};
 
 /// Why entries are taken back from a lane.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Reclaim<'a> {
     /// The peer does not have the messages, and will never accept these numbers. Handovers that
     /// were in doubt are forgotten too.
@@ -39,7 +38,6 @@ pub enum Reclaim<'a> {
 
 /// The result of [`LanesMut::left`](crate::LanesMut::left).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Resolved {
     /// Entries removed.
     pub count: u64,

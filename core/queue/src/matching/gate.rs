@@ -40,7 +40,6 @@ pub enum Claimant {
 
 /// Limits on a queue's deliveries. The default has none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Gate {
     /// The queue has a home node, or waits for one.
     pub is_homed: bool,

@@ -40,7 +40,6 @@ pub trait Contents {
 
 /// A message whose fields a queue needs.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct Inspected<'a> {
     /// The message's entry.
     pub key: EntryKey,

@@ -21,7 +21,6 @@ const WINDOW: u64 = 256;
 
 /// What a move changes about its entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum MoveKind {
     /// The entries keep their age, delivery count and overlay.
     Plain {

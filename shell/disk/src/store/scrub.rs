@@ -21,7 +21,6 @@ const MAX_REMEMBERED: usize = 1000;
 
 /// What the scrub has done since the start.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct ScrubReport {
     /// Complete passes.
     pub passes: u64,

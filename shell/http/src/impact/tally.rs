@@ -184,7 +184,7 @@ fn shape(name: &str, sourced: &broker::SourcedValue) -> SourcedValue {
         }
         broker::SettingSource::Policy(id) => (SettingSource::Policy, Some(id.name.clone())),
         broker::SettingSource::Queue => (SettingSource::Queue, None),
-        _ => (SettingSource::Default, None),
+        broker::SettingSource::Default => (SettingSource::Default, None),
     };
 
     SourcedValue {

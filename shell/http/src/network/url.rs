@@ -6,7 +6,6 @@ use percent_encoding::percent_decode_str;
 
 /// `[amqp[s]://][USER[:PASSWORD]@]HOST[:PORT][/VIRTUAL-HOST]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct PeerUrl {
     /// Whether the scheme asks for TLS.
     pub tls: bool,

@@ -156,7 +156,7 @@ pub(super) fn operation(job: ReplayReport) -> Operation {
         ReplayState::Running => OperationState::Running,
         ReplayState::Done => OperationState::Done,
         ReplayState::Canceled => OperationState::Canceled,
-        _ => OperationState::Failed,
+        ReplayState::Failed => OperationState::Failed,
     };
     let has_work =
         state == OperationState::Running && (job.is_counting || job.messages < job.total);

@@ -28,8 +28,8 @@ fn show_tags(role: Role, stored: &[String]) -> Vec<&str> {
     let of_role = match role {
         Role::Admin => ADMINISTRATOR,
         Role::Viewer | Role::Monitor => MONITORING_TAG,
-        _ if is_kept_out || has_management_tag => return tags,
-        _ => "management",
+        Role::User if is_kept_out || has_management_tag => return tags,
+        Role::User => "management",
     };
     if !tags.contains(&of_role) {
         tags.insert(0, of_role);

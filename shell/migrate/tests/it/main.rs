@@ -49,7 +49,6 @@ fn serve<T>(
             lease.release().unwrap();
             Ok(result)
         }
-        _ => unreachable!("the tests use no other store"),
     }
 }
 

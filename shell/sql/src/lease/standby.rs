@@ -21,7 +21,6 @@ const MAX_POLL_GAP: Duration = Duration::from_secs(1);
 
 /// How to hold a node.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct LeaseOptions {
     /// How long a standby waits for a silent holder.
     pub duration: Duration,
