@@ -274,9 +274,11 @@ impl Message {
 
     /// Encodes the sections before the body, followed by what `begin_body` appends.
     pub(crate) fn into_head(mut self, begin_body: impl FnOnce(&mut Vec<u8>)) -> Outgoing {
-        let mut outgoing = Outgoing::default();
-        outgoing.has_duplicate_id = self.property(DUPLICATE_ID).is_some();
-        outgoing.is_delayed = !self.delay.is_zero();
+        let mut outgoing = Outgoing {
+            has_duplicate_id: self.property(DUPLICATE_ID).is_some(),
+            is_delayed: !self.delay.is_zero(),
+            ..Outgoing::default()
+        };
         if outgoing.is_delayed {
             let due = SystemTime::UNIX_EPOCH
                 .elapsed()

@@ -279,12 +279,13 @@ impl ConnectOptions {
     }
 
     pub(crate) fn login(&self, endpoint: &Endpoint) -> Login {
-        let mut credentials = Credentials::default();
-        credentials.password = endpoint.credentials.clone();
-        credentials.certificate = endpoint.uses_tls && self.tls.has_certificate();
-        credentials.allow_plain =
-            self.allow_plaintext || endpoint.uses_tls || endpoint.is_loopback();
-        credentials.mechanism = self.mechanism;
+        let credentials = Credentials {
+            password: endpoint.credentials.clone(),
+            certificate: endpoint.uses_tls && self.tls.has_certificate(),
+            allow_plain: self.allow_plaintext || endpoint.uses_tls || endpoint.is_loopback(),
+            mechanism: self.mechanism,
+            ..Credentials::default()
+        };
         Login::Negotiate {
             credentials,
             nonce: Uuid::new_v4().into_bytes(),

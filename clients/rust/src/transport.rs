@@ -79,10 +79,12 @@ impl Tls {
             key_file,
             config,
         } = self.clone();
-        let mut files = packhorse_tls::ClientOptions::default();
-        files.ca_file = ca_file;
-        files.cert_file = cert_file;
-        files.key_file = key_file;
+        let files = packhorse_tls::ClientOptions {
+            ca_file,
+            cert_file,
+            key_file,
+            ..packhorse_tls::ClientOptions::default()
+        };
         let config = match config {
             Some(config) => config,
             None => files.load().map_err(unusable)?,

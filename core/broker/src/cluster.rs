@@ -222,15 +222,16 @@ impl Cluster {
     fn catalog_report(&self, cx: &Context, peers: &Peers) -> CatalogReport {
         let (definitions, digest) = cx.catalog.digest();
 
-        let mut report = CatalogReport::default();
-        report.definitions = definitions;
-        report.digest = digest;
-        report.sent_total = self.driver.sent_total;
-        report.received_total = self.driver.received_total;
-        report.conflicts = self.legacy.conflicts(cx);
-        report.conflicts.extend(peers.conflicts(cx));
-        report.log = cx.log_report();
-        report
+        let mut conflicts = self.legacy.conflicts(cx);
+        conflicts.extend(peers.conflicts(cx));
+        CatalogReport {
+            definitions,
+            digest,
+            sent_total: self.driver.sent_total,
+            received_total: self.driver.received_total,
+            conflicts,
+            log: cx.log_report(),
+        }
     }
 
     /// Replaces a service's timer, or cancels it if `at_ms` is `None`.

@@ -1,5 +1,4 @@
-//! Settings beside [`crate::config::Config`]. Callers construct `Config` field by field, so new
-//! settings go here.
+//! Settings beside [`crate::config::Config`].
 
 mod network;
 mod prefixes;
@@ -15,7 +14,7 @@ pub use prefixes::{AddressPrefixes, Unprefixed};
 use crate::config::{ConfigError, check_range};
 use packhorse_model::{AddressRule, QueueId, QueueName};
 
-/// Further settings of a node. Start from `Options::default()` and assign fields.
+/// Further settings of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
     /// Maximum number of queues. Existing queues always load, and a dead-letter queue can always be

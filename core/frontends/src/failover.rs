@@ -100,13 +100,14 @@ mod tests {
             ..FailoverServer::new(HostPort::new(host, 5672), false)
         };
 
-        let mut network = NetworkOptions::default();
-        network.failover_servers = vec![server("a.example.com"), server("2001:db8::1")];
-        network.replica_set = Some(ReplicaSetOptions {
-            has_all_servers,
-            core_failover: true,
-        });
-        network
+        NetworkOptions {
+            failover_servers: vec![server("a.example.com"), server("2001:db8::1")],
+            replica_set: Some(ReplicaSetOptions {
+                has_all_servers,
+                core_failover: true,
+            }),
+            ..NetworkOptions::default()
+        }
     }
 
     #[test]

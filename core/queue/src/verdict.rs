@@ -197,8 +197,10 @@ mod tests {
         history.attempts = 3;
         history.free_losses = 7;
 
-        let mut policy = Policy::default();
-        policy.has_default_delivery_limit = true;
+        let mut policy = Policy {
+            has_default_delivery_limit: true,
+            ..Policy::default()
+        };
         assert_eq!(loss_delay_ms(&policy, &history), FIRST_DELAY_MS);
 
         policy.queue.delivery_limit = 0;

@@ -81,8 +81,10 @@ impl Links {
 }
 
 fn by_ids(kind: ClientKind, ids: Vec<ClientId>) -> ClientCommand {
-    let mut filter = ClientFilter::default();
-    filter.ids = ids;
+    let filter = ClientFilter {
+        ids,
+        ..ClientFilter::default()
+    };
     ClientCommand::List(kind, filter)
 }
 
@@ -122,11 +124,13 @@ async fn list(
     };
 
     let limit = query.limit()?;
-    let mut filter = ClientFilter::default();
-    filter.limit = Some(limit + 1);
-    filter.after = id("after")?;
-    filter.connection = id("connection")?.map(|id| id.connection);
-    filter.user = query.given("user").cloned();
+    let mut filter = ClientFilter {
+        limit: Some(limit + 1),
+        after: id("after")?,
+        connection: id("connection")?.map(|id| id.connection),
+        user: query.given("user").cloned(),
+        ..ClientFilter::default()
+    };
     if let Some(address) = query.given("queue") {
         filter.queue = Some(resolve(&app, address).await?);
     }

@@ -233,10 +233,12 @@ mod tests {
     #[test]
     fn a_pair_tolerates_a_failure_while_both_processes_run() {
         let pair = |lease_remaining_ms| {
-            let mut redundancy = Redundancy::default();
-            redundancy.holder = Some("first:5672".into());
-            redundancy.standbys = vec!["second:5672".into()];
-            redundancy.lease_remaining_ms = lease_remaining_ms;
+            let redundancy = Redundancy {
+                holder: Some("first:5672".into()),
+                standbys: vec!["second:5672".into()],
+                lease_remaining_ms,
+                ..Redundancy::default()
+            };
             of_database("shop", redundancy, true)
         };
 

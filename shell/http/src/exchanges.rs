@@ -57,12 +57,13 @@ pub(crate) struct DeclarationArguments {
 
 impl DeclarationArguments {
     pub(crate) fn read(self) -> Result<QueueDeclaration, Problem> {
-        let mut queue = QueueDeclaration::default();
-        queue.durable = self.durable != Some(false);
-        queue.auto_delete = self.auto_delete;
-        queue.arguments = read_arguments(self.arguments)?;
-        queue.ignored_arguments = read_arguments(self.ignored_arguments)?;
-        Ok(queue)
+        Ok(QueueDeclaration {
+            durable: self.durable != Some(false),
+            auto_delete: self.auto_delete,
+            arguments: read_arguments(self.arguments)?,
+            ignored_arguments: read_arguments(self.ignored_arguments)?,
+            exclusive: false,
+        })
     }
 }
 
@@ -149,18 +150,18 @@ pub(crate) fn definition(
     name: String,
     given: ExchangeArguments,
 ) -> Result<ExchangeDefinition, Problem> {
-    let mut exchange = ExchangeDefinition::default();
-    exchange.name = name;
-    exchange.kind = given.kind.unwrap_or("direct".into());
-    exchange.alternate = given.alternate;
-    exchange.hash_header = given.hash_header;
-    exchange.hash_property = given.hash_property;
-    exchange.delayed = given.delayed.unwrap_or(false);
-    exchange.auto_delete = given.auto_delete.unwrap_or(false);
-    exchange.internal = given.internal.unwrap_or(false);
-    exchange.durable = given.durable.unwrap_or(true);
-    exchange.ignored_arguments = read_arguments(given.ignored_arguments.unwrap_or_default())?;
-    Ok(exchange)
+    Ok(ExchangeDefinition {
+        name,
+        kind: given.kind.unwrap_or("direct".into()),
+        alternate: given.alternate,
+        hash_header: given.hash_header,
+        hash_property: given.hash_property,
+        delayed: given.delayed.unwrap_or(false),
+        auto_delete: given.auto_delete.unwrap_or(false),
+        internal: given.internal.unwrap_or(false),
+        durable: given.durable.unwrap_or(true),
+        ignored_arguments: read_arguments(given.ignored_arguments.unwrap_or_default())?,
+    })
 }
 
 pub(crate) fn binding_shape(binding: BindingDefinition) -> Binding {
@@ -176,13 +177,13 @@ pub(crate) fn binding_definition(
     source: String,
     given: Binding,
 ) -> Result<BindingDefinition, Problem> {
-    let mut binding = BindingDefinition::default();
-    binding.source = source;
-    binding.destination = given.destination;
-    binding.to_exchange = given.to_exchange == Some(true);
-    binding.key = given.key.unwrap_or_default();
-    binding.arguments = read_arguments(given.arguments.unwrap_or_default())?;
-    Ok(binding)
+    Ok(BindingDefinition {
+        source,
+        destination: given.destination,
+        to_exchange: given.to_exchange == Some(true),
+        key: given.key.unwrap_or_default(),
+        arguments: read_arguments(given.arguments.unwrap_or_default())?,
+    })
 }
 
 pub(crate) async fn all(app: &App) -> Result<Vec<ExchangeDefinition>, Problem> {

@@ -20,13 +20,13 @@ impl Arguments for ForwardArguments {
 }
 
 pub(crate) fn definition(name: String, arguments: ForwardArguments) -> ForwardingRule {
-    let mut rule = ForwardingRule::default();
-    rule.name = name;
-    rule.from = arguments.from;
-    rule.to = arguments.to;
-    rule.selector = arguments.selector;
-    rule.redirect = arguments.redirect == Some(true);
-    rule
+    ForwardingRule {
+        name,
+        from: arguments.from,
+        to: arguments.to,
+        selector: arguments.selector,
+        redirect: arguments.redirect == Some(true),
+    }
 }
 
 pub(crate) fn shape(rule: ForwardingRule) -> Forward {

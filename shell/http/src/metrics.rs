@@ -95,13 +95,16 @@ fn encode(snapshot: Snapshot) -> String {
 
 /// Returns a scrape of an empty broker, which has the `HELP` and `TYPE` lines of every metric.
 pub fn describe_metrics() -> String {
-    let mut redundancy = Redundancy::default();
-    redundancy.replication_lag_bytes = Some(0);
-    let mut process = ProcessStatus::default();
-    process.resident_bytes = Some(0);
-    process.memory_limit_bytes = Some(0);
-    process.open_descriptors = Some(0);
-    process.descriptor_limit = Some(0);
+    let redundancy = Redundancy {
+        replication_lag_bytes: Some(0),
+        ..Redundancy::default()
+    };
+    let process = ProcessStatus {
+        resident_bytes: Some(0),
+        memory_limit_bytes: Some(0),
+        open_descriptors: Some(0),
+        descriptor_limit: Some(0),
+    };
 
     let about = ProcessInfo {
         process,

@@ -6,7 +6,7 @@ use crate::problem::Problem;
 use crate::{ProcessStatus, TraceCollector};
 use packhorse_broker::{Command, QueueFilter, Reply, Survey, SurveyQuery};
 
-/// What the server observes besides the broker's status. Start from the default and assign fields.
+/// What the server observes besides the broker's status.
 pub struct Monitoring {
     /// Maximum number of queues with series of their own in `/metrics`.
     pub max_queues: usize,

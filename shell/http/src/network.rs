@@ -58,8 +58,10 @@ pub(crate) async fn check_ready(app: &App) -> Result<(), Problem> {
 pub(crate) fn bridge_fields(
     definition: packhorse_broker::Bridge,
 ) -> serde_json::Map<String, serde_json::Value> {
-    let mut report = BridgeReport::default();
-    report.definition = definition;
+    let report = BridgeReport {
+        definition,
+        ..BridgeReport::default()
+    };
     let mut fields = packhorse_api::to_json(&shapes::bridge(report))
         .as_object()
         .cloned()
@@ -280,10 +282,12 @@ pub(crate) async fn list_lanes(State(app): Shared, request: ApiRequest) -> Answe
         .query
         .allow(&["queue", "bridge", "limit", "after"])?;
 
-    let mut filter = LaneFilter::default();
-    filter.limit = Some(request.query.limit()?);
-    filter.after = request.query.get("after").cloned();
-    filter.bridge = request.query.get("bridge").cloned();
+    let mut filter = LaneFilter {
+        limit: Some(request.query.limit()?),
+        after: request.query.get("after").cloned(),
+        bridge: request.query.get("bridge").cloned(),
+        ..LaneFilter::default()
+    };
     if let Some(address) = request.query.get("queue") {
         ready(&app)?;
         filter.queue = Some(queues::resolve(&app, address).await?);
@@ -300,10 +304,14 @@ pub(crate) async fn list_lanes(State(app): Shared, request: ApiRequest) -> Answe
 pub(crate) async fn get_lane(State(app): Shared, request: ApiRequest) -> Answer<Lane> {
     request.query.allow(&[])?;
     let id = request.name()?;
-    let mut by_id = LaneFilter::default();
-    let mut by_queue = LaneFilter::default();
-    by_id.id = Some(id.clone());
-    by_queue.queue = Some(id.clone());
+    let by_id = LaneFilter {
+        id: Some(id.clone()),
+        ..LaneFilter::default()
+    };
+    let by_queue = LaneFilter {
+        queue: Some(id.clone()),
+        ..LaneFilter::default()
+    };
 
     // The path may also name a queue, if that has only one lane.
     for filter in [by_id, by_queue] {

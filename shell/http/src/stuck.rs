@@ -53,7 +53,7 @@ pub(crate) struct Verdict {
 
 impl Verdict {
     fn from_statistics(queue: &SurveyedQueue) -> Verdict {
-        let mut symptom = queue.figures.symptom();
+        let mut symptom = queue.statistics.symptom();
         if symptom == Some(NO_CONSUMER) && queue.id.kind() == QueueKind::Subscription {
             symptom = Some(OFFLINE);
         }
@@ -65,11 +65,11 @@ impl Verdict {
 
     /// Returns whether an explanation could change this verdict.
     fn is_provisional(&self, queue: &SurveyedQueue) -> bool {
-        let counters = &queue.figures.counters;
+        let counters = &queue.statistics.counters;
         match self.symptom {
             Some(OFFLINE | "paused" | "damaged" | "producers blocked") => false,
             Some(_) => true,
-            None => !queue.figures.dead_letters && counters.depth > counters.scheduled,
+            None => !queue.statistics.dead_letters && counters.depth > counters.scheduled,
         }
     }
 
@@ -113,7 +113,7 @@ pub(crate) async fn judge(node: &Node, nodes: &Nodes, queues: &[SurveyedQueue]) 
     sort_by_key(&mut examined, |&at| {
         (
             verdicts[at].symptom == Some(NO_CONSUMER),
-            Reverse(queues[at].figures.oldest_age_ms),
+            Reverse(queues[at].statistics.oldest_age_ms),
         )
     });
     examined.truncate(MAX_EXAMINED);
@@ -153,7 +153,7 @@ pub(crate) async fn list_stuck_queues(
     let mut stuck = Vec::from_iter(survey.sums.queues.iter().zip(verdicts));
     stuck.retain(|(_, verdict)| verdict.is_stuck());
     sort_by_key(&mut stuck, |(queue, verdict)| {
-        Reverse((verdict.severity(), queue.figures.oldest_age_ms))
+        Reverse((verdict.severity(), queue.statistics.oldest_age_ms))
     });
 
     let count = stuck.len() as u64;

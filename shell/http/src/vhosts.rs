@@ -12,7 +12,7 @@ use axum::http::StatusCode;
 use futures_util::future::try_join_all;
 use packhorse_access::{Role, Users};
 use packhorse_api::routing::{Vhost, VhostArguments, VhostPage};
-use packhorse_broker::{Command, Reply, RoutingCommand, RoutingReply, VirtualHost};
+use packhorse_broker::{Command, HostMetadata, Reply, RoutingCommand, RoutingReply, VirtualHost};
 use packhorse_model::{FullName, Host, host_prefix};
 
 /// Deletions in flight on each shard. They share flushes.
@@ -32,17 +32,19 @@ impl Arguments for VhostArguments {
 }
 
 pub(crate) fn definition(name: String, given: &VhostArguments) -> VirtualHost {
-    let mut host = VirtualHost::default();
-    host.name = name;
-    host.max_connections = given.max_connections;
-    host.max_queues = given.max_queues;
-    host.default_queue_type = given
-        .default_queue_type
-        .clone()
-        .filter(|kind| kind != "classic");
-    host.metadata.description.clone_from(&given.description);
-    host.metadata.tags.clone_from(&given.tags);
-    host
+    VirtualHost {
+        name,
+        max_connections: given.max_connections,
+        max_queues: given.max_queues,
+        default_queue_type: given
+            .default_queue_type
+            .clone()
+            .filter(|kind| kind != "classic"),
+        metadata: HostMetadata {
+            description: given.description.clone(),
+            tags: given.tags.clone(),
+        },
+    }
 }
 
 /// Returns the arguments that give a host its present settings.

@@ -107,11 +107,15 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let authority = packhorse_certs::Authority::new(&dir);
         let issued = authority.server(&["right.test"]);
-        let mut server = ServerOptions::default();
-        let mut client = ClientOptions::default();
-        server.cert_file = issued.cert;
-        server.key_file = Some(issued.key);
-        client.ca_file = Some(authority.cert);
+        let server = ServerOptions {
+            cert_file: issued.cert,
+            key_file: Some(issued.key),
+            ..ServerOptions::default()
+        };
+        let client = ClientOptions {
+            ca_file: Some(authority.cert),
+            ..ClientOptions::default()
+        };
 
         for (name, status) in [("right.test", Some(204)), ("wrong.test", None)] {
             let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();

@@ -85,10 +85,12 @@ fn dial(
 }
 
 fn load(files: &DialTls, host: &str) -> Result<Tls, packhorse_tls::Error> {
-    let mut options = ClientOptions::default();
-    options.ca_file = files.ca_file.as_ref().map(Into::into);
-    options.cert_file = files.cert_file.as_ref().map(Into::into);
-    options.key_file = files.key_file.as_ref().map(Into::into);
+    let options = ClientOptions {
+        ca_file: files.ca_file.as_ref().map(Into::into),
+        cert_file: files.cert_file.as_ref().map(Into::into),
+        key_file: files.key_file.as_ref().map(Into::into),
+        ..ClientOptions::default()
+    };
     Ok((options.load()?, server_name(host)?))
 }
 

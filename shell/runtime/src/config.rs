@@ -219,11 +219,13 @@ fn check_ranges(effective: &Effective) -> Result<(), Mistake> {
 }
 
 pub(crate) fn broker_options(effective: &Effective) -> Options {
-    let mut options = Options::default();
-    options.block_timeout_ms = effective.number("limits.block_timeout_ms");
-    options.overflow_bytes = effective.number("limits.overflow_bytes");
-    options.javax_exceptions = effective.flag("openwire.javax_exceptions");
-    options.populates_user_id = effective.flag("auth.populate_user_id");
+    let mut options = Options {
+        block_timeout_ms: effective.number("limits.block_timeout_ms"),
+        overflow_bytes: effective.number("limits.overflow_bytes"),
+        javax_exceptions: effective.flag("openwire.javax_exceptions"),
+        populates_user_id: effective.flag("auth.populate_user_id"),
+        ..Options::default()
+    };
     options.prefixes.anycast = effective.list("queues.anycast_prefixes").to_vec();
     options.prefixes.multicast = effective.list("queues.multicast_prefixes").to_vec();
     options.classic_cron = effective.flag("queues.classic_cron");

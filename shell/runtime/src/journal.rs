@@ -209,14 +209,15 @@ pub(crate) fn options(config: &ServeConfig) -> OpenOptions {
 }
 
 pub(crate) fn safeguards(config: &ServeConfig) -> Safeguards {
-    let mut safeguards = Safeguards::default();
-    safeguards.min_free_bytes = match config.effective.number("data.min_free_bytes") {
-        0 => None,
-        bytes => Some(bytes),
-    };
-    safeguards.paged = true;
-    safeguards.verify_large_files = !config.effective.flag("data.allow_damaged_messages");
-    safeguards
+    Safeguards {
+        min_free_bytes: match config.effective.number("data.min_free_bytes") {
+            0 => None,
+            bytes => Some(bytes),
+        },
+        paged: true,
+        verify_large_files: !config.effective.flag("data.allow_damaged_messages"),
+        ..Safeguards::default()
+    }
 }
 
 pub(crate) fn exit_reason(error: &OpenError, dir: &str) -> ExitReason {

@@ -108,9 +108,11 @@ impl Scheme {
         settings: &Effective,
         tls: Option<&SharedServerTls>,
     ) -> Result<Layers, Mistake> {
-        let mut layers = Layers::default();
-        layers.protocol = self.protocol;
-        layers.proxies = proxies(settings)?;
+        let mut layers = Layers {
+            protocol: self.protocol,
+            proxies: proxies(settings)?,
+            ..Layers::default()
+        };
 
         if self.tls {
             layers.tls = Some(tls.expect("the settings require a certificate").clone());

@@ -6,9 +6,11 @@ use packhorse_tls::ClientOptions;
 use rustix::process::{Resource, getrlimit};
 
 pub(crate) fn options(effective: &Effective) -> Result<Monitoring, Mistake> {
-    let mut monitoring = Monitoring::default();
-    monitoring.process = measure_process;
-    monitoring.max_queues = effective.number("metrics.max_queues") as usize;
+    let mut monitoring = Monitoring {
+        process: measure_process,
+        max_queues: effective.number("metrics.max_queues") as usize,
+        ..Monitoring::default()
+    };
     if is_tracing(effective) {
         monitoring.collector = Some(collector(effective)?);
     }
@@ -16,13 +18,13 @@ pub(crate) fn options(effective: &Effective) -> Result<Monitoring, Mistake> {
 }
 
 fn measure_process() -> ProcessStatus {
-    let mut process = ProcessStatus::default();
-    process.resident_bytes = packhorse_os::resident_bytes();
-    // Version 1 of control groups reports a number near `i64::MAX` for no limit.
-    process.memory_limit_bytes = packhorse_os::memory_limit().filter(|limit| *limit < 1 << 53);
-    process.open_descriptors = packhorse_os::open_descriptors().map(|count| count as u64);
-    process.descriptor_limit = getrlimit(Resource::Nofile).current;
-    process
+    ProcessStatus {
+        resident_bytes: packhorse_os::resident_bytes(),
+        // Version 1 of control groups reports a number near `i64::MAX` for no limit.
+        memory_limit_bytes: packhorse_os::memory_limit().filter(|limit| *limit < 1 << 53),
+        open_descriptors: packhorse_os::open_descriptors().map(|count| count as u64),
+        descriptor_limit: getrlimit(Resource::Nofile).current,
+    }
 }
 
 pub(crate) fn is_tracing(effective: &Effective) -> bool {
@@ -32,8 +34,10 @@ pub(crate) fn is_tracing(effective: &Effective) -> bool {
 fn collector(effective: &Effective) -> Result<TraceCollector, Mistake> {
     // The value is omitted, because it may hold a secret.
     let invalid = |name, rule: &str| Mistake(format!("{}: {name}: {rule}", effective.origin(name)));
-    let mut tls = ClientOptions::default();
-    tls.ca_file = effective.optional_text("traces.ca_file").map(Into::into);
+    let tls = ClientOptions {
+        ca_file: effective.optional_text("traces.ca_file").map(Into::into),
+        ..ClientOptions::default()
+    };
 
     TraceCollector::new(effective.text("traces.endpoint"), &tls)
         .map_err(|rule| invalid("traces.endpoint", &rule))?

@@ -28,13 +28,15 @@ pub(crate) fn options(
     effective: &Effective,
     listeners: &Reachable,
 ) -> Result<NetworkOptions, Mistake> {
-    let mut options = NetworkOptions::default();
-    options.bridges = effective
-        .bridges
-        .iter()
-        .map(BridgeTable::load)
-        .collect::<Result<_, _>>()?;
-    options.cluster = cluster(effective, listeners)?;
+    let mut options = NetworkOptions {
+        bridges: effective
+            .bridges
+            .iter()
+            .map(BridgeTable::load)
+            .collect::<Result<_, _>>()?,
+        cluster: cluster(effective, listeners)?,
+        ..NetworkOptions::default()
+    };
     options.shares_users = options.cluster.is_some();
 
     options.restore.site = options
@@ -93,10 +95,11 @@ pub(crate) fn cluster(
 
     let advertised = node_url(effective.text("cluster.advertise"));
     let file = |name| effective.optional_text(name).map(String::from);
-    let mut files = DialTls::default();
-    files.ca_file = file("cluster.ca_file");
-    files.cert_file = file("cluster.cert_file");
-    files.key_file = file("cluster.key_file");
+    let files = DialTls {
+        ca_file: file("cluster.ca_file"),
+        cert_file: file("cluster.cert_file"),
+        key_file: file("cluster.key_file"),
+    };
     let tls = effective.flag("cluster.tls")
         || files != DialTls::default()
         || seeds.iter().chain(&advertised).any(|url| url.tls);

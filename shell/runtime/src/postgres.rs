@@ -215,10 +215,12 @@ impl PostgresBackend {
     /// Returns how this process holds its node.
     fn lease_options(&self, config: &ServeConfig) -> Result<LeaseOptions, ExitReason> {
         let millis = |name| Duration::from_millis(config.effective.number(name));
-        let mut options = LeaseOptions::default();
-        options.duration = millis("store.lease_ms");
-        options.replication = Replication::by_name(config.effective.text("store.replication"))
-            .expect("each choice of the setting is a mode");
+        let mut options = LeaseOptions {
+            duration: millis("store.lease_ms"),
+            replication: Replication::by_name(config.effective.text("store.replication"))
+                .expect("each choice of the setting is a mode"),
+            ..LeaseOptions::default()
+        };
         if self.database.allows_fsync_off() && options.replication != Replication::External {
             return Err(ExitReason::Config(format!(
                 "allow_fsync_off needs store.replication = external, got {}",

@@ -75,9 +75,10 @@ fn is_enabled(settings: &Effective, switch: &'static str, is_set: bool) -> Resul
 }
 
 fn tls(ca_file: String) -> ClientOptions {
-    let mut options = ClientOptions::default();
-    options.ca_file = (!ca_file.is_empty()).then(|| ca_file.into());
-    options
+    ClientOptions {
+        ca_file: (!ca_file.is_empty()).then(|| ca_file.into()),
+        ..ClientOptions::default()
+    }
 }
 
 /// Checks that a secret is readable now, and returns a function that reads it again for each use.

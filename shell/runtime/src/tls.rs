@@ -31,10 +31,12 @@ pub(crate) fn options(settings: &Effective) -> Result<Option<ServerOptions>, Mis
         )))
     };
 
-    let mut options = ServerOptions::default();
-    options.key_file = path("tls.key");
-    options.client_ca_file = path("tls.client_ca");
-    options.require_client_cert = settings.text("tls.client_auth") == "required";
+    let mut options = ServerOptions {
+        key_file: path("tls.key"),
+        client_ca_file: path("tls.client_ca"),
+        require_client_cert: settings.text("tls.client_auth") == "required",
+        ..ServerOptions::default()
+    };
     if options.require_client_cert && options.client_ca_file.is_none() {
         return needs(
             "tls.client_auth",

@@ -146,8 +146,10 @@ fn during_flood(
     ca: &Path,
     load: impl FnOnce() -> Result<Sample, String>,
 ) -> Result<Sample, Box<dyn Error>> {
-    let mut files = ClientOptions::default();
-    files.ca_file = Some(ca.into());
+    let files = ClientOptions {
+        ca_file: Some(ca.into()),
+        ..ClientOptions::default()
+    };
     let mut tls = files.load()?;
     Arc::make_mut(&mut tls).resumption = Resumption::disabled();
 

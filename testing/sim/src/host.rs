@@ -281,8 +281,10 @@ impl Host {
         } else {
             UncleanExit::Kill
         };
-        let mut safeguards = Safeguards::default();
-        safeguards.paged = true;
+        let safeguards = Safeguards {
+            paged: true,
+            ..Safeguards::default()
+        };
 
         let sim = match Sim::open_with(disk, &options, safeguards, opened, exit) {
             Ok((sim, _)) => sim,
@@ -295,12 +297,14 @@ impl Host {
         let handles = (0..self.setup.shards)
             .map(|shard| SeamStore::new(sim.handle(ShardId(shard)), self.seam.clone()));
         let seed = Seed::fixed(self.seed ^ u64::from(self.starts));
-        let mut options = packhorse_broker::Options::default();
-        options.addresses = self.setup.node.addresses.clone();
-        options.expiry_queue = QueueName::new("DLQ").expect("the name is valid");
-        options.window = self.setup.window;
-        options.moved_connections_per_queue = self.setup.moved_connections;
-        options.network = self.setup.node.network.clone();
+        let options = packhorse_broker::Options {
+            addresses: self.setup.node.addresses.clone(),
+            expiry_queue: QueueName::new("DLQ").expect("the name is valid"),
+            window: self.setup.window,
+            moved_connections_per_queue: self.setup.moved_connections,
+            network: self.setup.node.network.clone(),
+            ..packhorse_broker::Options::default()
+        };
 
         let config = Config {
             broker_name: self.name.clone(),

@@ -108,8 +108,10 @@ pub(crate) fn container_id(purpose: &str) -> String {
 }
 
 pub(crate) fn credentials(amqp: &Amqp, endpoint: &Endpoint) -> Credentials {
-    let mut credentials = Credentials::default();
-    credentials.certificate = endpoint.tls && amqp.tls.cert.is_some();
+    let mut credentials = Credentials {
+        certificate: endpoint.tls && amqp.tls.cert.is_some(),
+        ..Credentials::default()
+    };
     // With a certificate, a user name without a password does not ask for a password login.
     credentials.password = amqp
         .login

@@ -57,10 +57,12 @@ impl TlsFiles {
             return Ok(None);
         }
 
-        let mut options = ClientOptions::default();
-        options.ca_file = self.ca_file.clone();
-        options.cert_file = self.cert.clone();
-        options.key_file = self.key.clone();
+        let options = ClientOptions {
+            ca_file: self.ca_file.clone(),
+            cert_file: self.cert.clone(),
+            key_file: self.key.clone(),
+            ..ClientOptions::default()
+        };
 
         let invalid = |error: packhorse_tls::Error| End::Usage(error.to_string());
         Ok(Some(Tls {

@@ -36,11 +36,13 @@ impl Executor<'_> {
         let is_known = sequence.is_none() && cause_for_all(self.local_queue(name)?).is_some();
         let content_bytes = if is_known { 0 } else { FIELDS_BYTES.into() };
 
-        let mut scan = Scan::default();
-        scan.from = from;
-        scan.below = below;
-        scan.states = State::ALL.into();
-        scan.content_bytes = content_bytes;
+        let scan = Scan {
+            from,
+            below,
+            states: State::ALL.into(),
+            content_bytes,
+            ..Scan::default()
+        };
         let purpose = if sequence.is_some() {
             Purpose::ExplainMessage
         } else {
@@ -67,13 +69,14 @@ impl Executor<'_> {
             .and_then(|message| self.cause_of(queue, message))
             .ok_or_else(gone)?;
 
-        Ok(Diagnosis::new(
-            slice.queue,
+        Ok(Diagnosis {
+            queue: slice.queue,
             message,
             is_dead_letter,
-            vec![cause],
-            self.queues.rates(queue, self.cx.now.mono_us),
-        ))
+            causes: vec![cause],
+            rates: self.queues.rates(queue, self.cx.now.mono_us),
+            consumers: Vec::new(),
+        })
     }
 
     /// Lists everything that holds up messages of a queue. `slice` has its oldest ready message, if
@@ -132,10 +135,14 @@ impl Executor<'_> {
                     .topology
                     .letter_queues()
                     .contains(queue.name().as_str()));
-        let rates = self.queues.rates(queue, self.cx.now.mono_us);
-        let mut diagnosis = Diagnosis::new(slice.queue, None, is_dead_letter, causes, rates);
-        diagnosis.consumers = self.describe_consumers(queue);
-        diagnosis
+        Diagnosis {
+            queue: slice.queue,
+            message: None,
+            is_dead_letter,
+            causes,
+            rates: self.queues.rates(queue, self.cx.now.mono_us),
+            consumers: self.describe_consumers(queue),
+        }
     }
 
     fn describe_consumers(&self, queue: &Queue) -> Vec<ConsumerReport> {

@@ -36,8 +36,10 @@ impl Executor<'_> {
             }
         };
 
-        let mut slice = PreviewSlice::default();
-        slice.next = revisions.next;
+        let mut slice = PreviewSlice {
+            next: revisions.next,
+            queues: Vec::new(),
+        };
         for revision in revisions.all {
             let Some(queue) = self.queues.get(revision.queue) else {
                 continue;
@@ -95,28 +97,41 @@ impl Executor<'_> {
         };
         let statistics = queue.stats();
 
-        let mut preview = QueuePreview::default();
-        preview.name = queue.name().to_string();
-        preview.overflow = queue.entries().overflow_under(after);
-        preview.discards_overflow = is_rerouted(after) && !revision.has_dead_letter_exchange;
+        let may_supersede = if changed("last_value_key").is_some() && after.last_value_key.is_some()
+        {
+            statistics.ready.saturating_sub(1)
+        } else {
+            0
+        };
+        let may_expire =
+            if changed("expires").is_some_and(is_shortened) && !queue.id().is_transient() {
+                statistics.depth
+            } else {
+                0
+            };
 
-        if changed("last_value_key").is_some() && after.last_value_key.is_some() {
-            preview.may_supersede = statistics.ready.saturating_sub(1);
-        }
-        if changed("expires").is_some_and(is_shortened) && !queue.id().is_transient() {
-            preview.may_expire = statistics.depth;
-        }
-
-        if let Some(list) = self.queues.retained_list(self.cx, queue.id()) {
-            preview.erased = erased(&list, before, after);
-            preview.still_retained = still_retained(&list, before, after, preview.erased);
-        }
+        let (erased, still_retained) = match self.queues.retained_list(self.cx, queue.id()) {
+            Some(list) => {
+                let erased = erased(&list, before, after);
+                (erased, still_retained(&list, before, after, erased))
+            }
+            None => (MessageVolume::default(), MessageVolume::default()),
+        };
         let changes_retention = changed("retain_ms").or(changed("retain_bytes")).is_some();
-        preview.retains_without_limit =
-            changes_retention && after.retain_ms > 0 && after.retain_bytes.is_none();
 
-        preview.settings = revision.settings;
-        preview
+        QueuePreview {
+            name: queue.name().to_string(),
+            overflow: queue.overflow_under(after),
+            discards_overflow: is_rerouted(after) && !revision.has_dead_letter_exchange,
+            may_supersede,
+            may_expire,
+            erased,
+            still_retained,
+            retains_without_limit: changes_retention
+                && after.retain_ms > 0
+                && after.retain_bytes.is_none(),
+            settings: revision.settings,
+        }
     }
 
     /// Fails if a change erases retained messages that `user` may not erase. A policy can do that
@@ -166,17 +181,17 @@ fn erased(list: &ListReport, before: &Policy, after: &Policy) -> MessageVolume {
     }
 
     let limit = after.retain_bytes.unwrap_or(u64::MAX);
-    let mut erased = MessageVolume::default();
     if limit >= before.retain_bytes.unwrap_or(u64::MAX) || limit >= history.bytes {
-        return erased;
+        return MessageVolume::default();
     }
 
     let kept_bytes = limit - limit / TRIMMING_SLACK_DIVISOR;
     let kept_messages =
         u128::from(history.messages) * u128::from(kept_bytes) / u128::from(history.bytes);
-    erased.messages = history.messages - kept_messages as u64;
-    erased.bytes = history.bytes - kept_bytes;
-    erased
+    MessageVolume {
+        messages: history.messages - kept_messages as u64,
+        bytes: history.bytes - kept_bytes,
+    }
 }
 
 /// Returns what a queue goes on retaining, if the change shortens the period of any of it.
@@ -189,10 +204,12 @@ fn still_retained(
     let shortens_retention = after.retain_ms < before.retain_ms;
     let shortens_undo = after.undo_ms < before.undo_ms && list.undo.messages > 0;
 
-    let mut remaining = MessageVolume::default();
-    if shortens_retention || shortens_undo {
-        remaining.messages = list.history.messages + list.undo.messages - erased.messages;
-        remaining.bytes = list.history.bytes + list.undo.bytes - erased.bytes;
+    if !shortens_retention && !shortens_undo {
+        return MessageVolume::default();
     }
-    remaining
+
+    MessageVolume {
+        messages: list.history.messages + list.undo.messages - erased.messages,
+        bytes: list.history.bytes + list.undo.bytes - erased.bytes,
+    }
 }

@@ -74,18 +74,20 @@ impl Executor<'_> {
                 && self.admin.deleted.get(list.queue).is_none()
                 && self.need_on_list(user, Right::Manage, list).is_ok();
             if is_wanted {
-                let mut purged = Restorable::default();
-                purged.queue = list.name.to_string();
-                purged.messages = list.undo.messages;
-
                 let loss = list.losses.first();
                 let removed_ms = list.undo.oldest_ms.or(loss.map(|loss| loss.oldest_ms));
                 let removed_ms = removed_ms.unwrap_or(list.now_ms);
                 let until_ms = list.undo_ends_ms.or(loss.map(|loss| loss.until_ms));
                 let until_ms = until_ms.unwrap_or(removed_ms.saturating_add(list.undo_ms));
-                purged.removed_ms = to_wall_ms(self.cx, removed_ms);
-                purged.until_ms = to_wall_ms(self.cx, until_ms);
-                all.push(purged);
+                all.push(Restorable {
+                    queue: list.name.to_string(),
+                    removal: 0,
+                    messages: list.undo.messages,
+                    removed_ms: to_wall_ms(self.cx, removed_ms),
+                    until_ms: to_wall_ms(self.cx, until_ms),
+                    user: None,
+                    was_exclusive: false,
+                });
             }
         }
 

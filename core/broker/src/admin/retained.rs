@@ -81,10 +81,12 @@ impl Executor<'_> {
     }
 
     pub(super) fn on_retained(&self, found: Found) -> Step {
-        let mut slice = RetainedSlice::default();
-        slice.next = found.next;
-        slice.is_truncated = found.is_truncated;
-        slice.erased = found.erased;
+        let mut slice = RetainedSlice {
+            next: found.next,
+            is_truncated: found.is_truncated,
+            erased: found.erased,
+            messages: Vec::new(),
+        };
         for message in found.messages {
             slice.messages.push(self.retained_report(message));
         }
@@ -116,8 +118,19 @@ impl Executor<'_> {
                 .any(|right| self.need(user, *right, name).is_ok())
             {
                 let statistics = queue.stats();
-                let mut report = RetentionReport::new(queue.id(), name.into());
-                report.waiting = statistics.depth + statistics.staged;
+                let report = RetentionReport {
+                    id: queue.id(),
+                    name: name.into(),
+                    is_deleted: false,
+                    is_replaced: false,
+                    waiting: statistics.depth + statistics.staged,
+                    messages: 0,
+                    bytes: 0,
+                    restorable: 0,
+                    restorable_bytes: 0,
+                    unretained_total: 0,
+                    since_ms: None,
+                };
                 reports.insert(queue.id(), report);
             }
         }
@@ -125,8 +138,12 @@ impl Executor<'_> {
         for list in self.queues.retained_lists(self.cx) {
             let is_allowed = |right: &Right| self.need_on_list(user, *right, &list).is_ok();
             if name.is_none_or(|name| name == list.name.as_str()) && rights.iter().any(is_allowed) {
-                let new = || RetentionReport::new(list.queue, list.name.to_string());
-                self.add_retention(reports.entry(list.queue).or_insert_with(new), &list);
+                let mut report = self.retention_report(&list);
+                if let Some(existing) = reports.remove(&list.queue) {
+                    report.name = existing.name;
+                    report.waiting = existing.waiting;
+                }
+                reports.insert(list.queue, report);
             }
         }
         reports.into_values().collect()
@@ -137,28 +154,30 @@ impl Executor<'_> {
         for list in self.queues.retained_lists(self.cx) {
             // The broker's own statistics cover every list.
             if *user == Principal::System || self.need_on_list(user, Right::Browse, &list).is_ok() {
-                let mut report = RetentionReport::new(list.queue, list.name.to_string());
-                self.add_retention(&mut report, &list);
-                reports.push(report);
+                reports.push(self.retention_report(&list));
             }
         }
         reports
     }
 
-    fn add_retention(&self, report: &mut RetentionReport, list: &ListReport) {
-        report.messages = list.history.messages + list.undo.messages;
-        report.bytes = list.history.bytes + list.undo.bytes;
-        report.restorable = list.undo.messages;
-        report.restorable_bytes = list.undo.bytes;
-        report.since_ms = list.complete_since_ms.map(|ms| self.broker_to_wall_ms(ms));
-        report.is_deleted = list.deleted_ms.is_some();
-
-        if let Some(queue) = self.queues.get(list.queue) {
-            report.unretained_total = queue.retention().unretained_total();
-        }
-        if let Some(current) = self.topology.directory().by_name(list.name.as_str()) {
-            let heir = self.admin.deleted.heir_of(list.queue);
-            report.is_replaced = current.id != list.queue && heir != Some(current.id);
+    /// Reports on a retained list. The messages that are still in its queue are not counted.
+    fn retention_report(&self, list: &ListReport) -> RetentionReport {
+        let current = self.topology.directory().by_name(list.name.as_str());
+        let heir = self.admin.deleted.heir_of(list.queue);
+        let queue = self.queues.get(list.queue);
+        RetentionReport {
+            id: list.queue,
+            name: list.name.to_string(),
+            is_deleted: list.deleted_ms.is_some(),
+            is_replaced: current
+                .is_some_and(|current| current.id != list.queue && heir != Some(current.id)),
+            waiting: 0,
+            messages: list.history.messages + list.undo.messages,
+            bytes: list.history.bytes + list.undo.bytes,
+            restorable: list.undo.messages,
+            restorable_bytes: list.undo.bytes,
+            unretained_total: queue.map_or(0, |queue| queue.retention().unretained_total()),
+            since_ms: list.complete_since_ms.map(|ms| self.broker_to_wall_ms(ms)),
         }
     }
 
@@ -180,34 +199,48 @@ impl Executor<'_> {
     fn retained_report(&self, mut retained: RetainedMessage) -> RetainedReport {
         remove_origin(&mut retained.overlay);
         let handed_over = HandedOver::of(&retained.overlay);
-        let mut message = MessageReport::new(
-            retained.sequence,
-            State::Available,
-            retained.head,
-            retained.overlay,
-            self.cx.broker_ms(),
-        );
-        message.bytes = retained.bytes;
-        message.content = retained.content;
-        message.deliveries = retained.deliveries;
+        let (arrived_ms, left_ms) = match handed_over {
+            Some(times) => (
+                times.arrived_ms.min(times.left_ms).cast_signed(),
+                times.left_ms.cast_signed(),
+            ),
+            None => (
+                self.broker_to_wall_ms(retained.head.arrived_ms.min(retained.left_ms)),
+                self.broker_to_wall_ms(retained.left_ms),
+            ),
+        };
+        let message = MessageReport {
+            sequence: retained.sequence,
+            state: State::Available,
+            head: retained.head,
+            bytes: retained.bytes,
+            content: retained.content,
+            deliveries: retained.deliveries,
+            attempts: 0,
+            overlay: retained.overlay,
+            routed_letter: None,
+            holder: None,
+            due_in_ms: None,
+            now_ms: self.cx.broker_ms(),
+        };
 
         let outcome = retained.outcome;
+        let reason = match outcome.kind {
+            OutcomeKind::DeadLettered(reason) => Some(reason.as_str()),
+            _ => None,
+        };
         let unless_empty = |text: String| (!text.is_empty()).then_some(text);
-        let mut report = RetainedReport::new(message, outcome.kind.as_str());
-        if let OutcomeKind::DeadLettered(reason) = outcome.kind {
-            report.reason = Some(reason.as_str());
+        RetainedReport {
+            message,
+            outcome: outcome.kind.as_str(),
+            reason,
+            arrived_ms,
+            left_ms,
+            user: unless_empty(outcome.user),
+            consumer: unless_empty(outcome.consumer),
+            target: unless_empty(outcome.target),
+            is_restorable: retained.section == Section::Undo,
         }
-        report.arrived_ms = self.broker_to_wall_ms(retained.head.arrived_ms.min(retained.left_ms));
-        report.left_ms = self.broker_to_wall_ms(retained.left_ms);
-        if let Some(times) = handed_over {
-            report.arrived_ms = times.arrived_ms.min(times.left_ms).cast_signed();
-            report.left_ms = times.left_ms.cast_signed();
-        }
-        report.user = unless_empty(outcome.user);
-        report.consumer = unless_empty(outcome.consumer);
-        report.target = unless_empty(outcome.target);
-        report.is_restorable = retained.section == Section::Undo;
-        report
     }
 
     fn broker_to_wall_ms(&self, broker_ms: u64) -> i64 {

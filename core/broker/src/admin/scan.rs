@@ -160,12 +160,17 @@ impl Executor<'_> {
 
         self.cx.storage.seal_volatile();
         let queue = self.local_queue(name)?;
-        let mut slice = Slice::new(self.queue_report(queue), queue.entries().next_sequence());
-        // The slice ends before the first entry that is not in memory.
-        slice.next = queue
-            .indexed()
-            .first_paged(scan.from)
-            .filter(|paged| *paged < scan.below);
+        let mut slice = Slice {
+            queue: self.queue_report(queue),
+            messages: Vec::new(),
+            scanned: 0,
+            // The slice ends before the first entry that is not in memory.
+            next: queue
+                .indexed()
+                .first_paged(scan.from)
+                .filter(|paged| *paged < scan.below),
+            end: queue.entries().next_sequence(),
+        };
 
         let mut bodies = SortedMap::default();
         let mut files = Vec::new();
@@ -226,32 +231,32 @@ impl Executor<'_> {
 
     fn message_report(&self, queue: &Queue, entry: &EntryView<'_>) -> MessageReport {
         let now_ms = self.cx.broker_ms();
-        let mut report = MessageReport::new(
-            entry.sequence,
-            entry.state,
-            entry.head,
-            entry.overlay.cloned().unwrap_or_default(),
+        MessageReport {
+            sequence: entry.sequence,
+            state: entry.state,
+            head: entry.head,
+            bytes: entry.content.length(),
+            content: None,
+            deliveries: entry.deliveries,
+            attempts: entry.attempts,
+            overlay: entry.overlay.cloned().unwrap_or_default(),
+            routed_letter: None,
+            holder: self.holder(entry),
+            due_in_ms: queue
+                .due_ms(entry.head.level(), entry.sequence)
+                .map(|due_ms| due_ms.saturating_sub(now_ms)),
             now_ms,
-        );
-        report.bytes = entry.content.length();
-        report.deliveries = entry.deliveries;
-        report.attempts = entry.attempts;
-        report.holder = self.holder(entry);
-        report.due_in_ms = queue
-            .indexed()
-            .due_ms(entry.head.level(), entry.sequence)
-            .map(|due_ms| due_ms.saturating_sub(now_ms));
-        report
+        }
     }
 
     pub(super) fn holder(&self, entry: &EntryView<'_>) -> Option<Holder> {
         let (consumer, since_ms) = entry.holder?;
         let held_ms = self.cx.broker_ms().saturating_sub(since_ms);
-        Some(Holder::new(
-            self.queues.link_of(consumer)?.id(),
-            entry.sequence,
+        Some(Holder {
+            link: self.queues.link_of(consumer)?.id(),
+            sequence: entry.sequence,
             held_ms,
-        ))
+        })
     }
 
     /// Asks for the next missing content, or replies if there is none.

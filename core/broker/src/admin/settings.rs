@@ -137,13 +137,22 @@ impl Executor<'_> {
             .cloned()
             .collect();
 
-        let mut report = SettingsReport::new(name.to_string(), policy, own, rules, home_node);
-        report.applied = self.topology.applied_policies(queue, address);
-        report.from_policies = self.topology.settings_from_policies(config, queue, address);
-        if kind == QueueKind::Queue {
+        let ignored = if kind == QueueKind::Queue {
             let name = queue.map_or(&name, |queue| &queue.name);
-            report.ignored = self.topology.ignored_settings(config, name, &report.policy);
-        }
+            self.topology.ignored_settings(config, name, &policy)
+        } else {
+            Vec::new()
+        };
+        let report = SettingsReport {
+            name: name.to_string(),
+            policy,
+            own,
+            rules,
+            home_node,
+            applied: self.topology.applied_policies(queue, address),
+            from_policies: self.topology.settings_from_policies(config, queue, address),
+            ignored,
+        };
         Ok(Some(Reply::Settings(Box::new(report))))
     }
 

@@ -11,9 +11,11 @@ use packhorse_queue::{DiscardReason, Queue};
 impl Executor<'_> {
     pub(super) fn survey(&self, query: &SurveyQuery) -> Survey {
         let retired = self.queues.retired();
-        let mut survey = Survey::default();
-        survey.deleted = counters(&retired.totals);
-        survey.latency = retired.latency;
+        let mut survey = Survey {
+            deleted: counters(&retired.totals),
+            latency: retired.latency,
+            ..Survey::default()
+        };
         survey.all.counters = survey.deleted;
         survey.all.transferred_total = retired.totals.transferred_out_total;
         let letter_queues = self.topology.letter_queues();
@@ -41,14 +43,14 @@ impl Executor<'_> {
         survey.all.matching.superseded_total = self.cx.discards().get(DiscardReason::Superseded);
         survey.matching = ranked.len() as u64;
         query.keep_first(&mut ranked, |(rank, queue)| (*rank, queue.name().as_str()));
-        survey.queues.extend(ranked.into_iter().map(|(_, queue)| {
-            SurveyedQueue::new(
-                queue.id(),
-                queue.name().to_string(),
-                self.statistics(queue, &letter_queues),
-                queue.capacity().latency(),
-            )
-        }));
+        survey
+            .queues
+            .extend(ranked.into_iter().map(|(_, queue)| SurveyedQueue {
+                id: queue.id(),
+                name: queue.name().to_string(),
+                statistics: self.statistics(queue, &letter_queues),
+                latency: queue.capacity().latency(),
+            }));
         survey
     }
 
@@ -80,23 +82,24 @@ impl Executor<'_> {
         let stats = queue.stats();
         let age =
             |since: Option<u64>| since.map_or(0, |since| self.cx.broker_ms().saturating_sub(since));
-        let mut statistics = QueueStatistics::default();
-        statistics.counters = Counters {
-            blocked_producers: self.queues.count_blocked(queue.id()),
-            ..counters(&stats)
-        };
-        statistics.oldest_age_ms = age(stats.oldest_arrived_ms);
-        statistics.oldest_unacknowledged_ms = age(queue.indexed().oldest_acquired_ms());
-        statistics.matching = queue.indexed().matching_stats();
-        statistics.full = queue.capacity().full().is_some();
-        statistics.paused = queue.is_paused();
-        statistics.transferred_total = stats.transferred_out_total;
-
         let rates = self.queues.rates(queue, self.cx.now.mono_us);
-        statistics.keeps_up = rates.is_some_and(|rates| !rates.is_falling_behind());
-        // What consumers steadily take from behind a dead-letter exchange is delayed work.
-        statistics.dead_letters = queue.entries().dead_letters()
-            || (rates.is_none() && letter_queues.contains(queue.name().as_str()));
-        statistics
+        QueueStatistics {
+            counters: Counters {
+                blocked_producers: self.queues.count_blocked(queue.id()),
+                ..counters(&stats)
+            },
+            oldest_age_ms: age(stats.oldest_arrived_ms),
+            oldest_unacknowledged_ms: age(queue.indexed().oldest_acquired_ms()),
+            matching: queue.indexed().matching_stats(),
+            full: queue.capacity().full().is_some(),
+            paused: queue.is_paused(),
+            transferred_total: stats.transferred_out_total,
+            keeps_up: rates.is_some_and(|rates| !rates.is_falling_behind()),
+            // What consumers steadily take from behind a dead-letter exchange is delayed work.
+            dead_letters: queue.entries().dead_letters()
+                || (rates.is_none() && letter_queues.contains(queue.name().as_str())),
+            retained: 0,
+            retained_bytes: 0,
+        }
     }
 }

@@ -390,25 +390,25 @@ impl Executor<'_> {
             .describe(id)
             .expect("a listed subscription has a queue");
 
-        let mut definition = SubscriptionDefinition::default();
-        definition.topic = binding.topic.to_string();
-        definition.name = binding.key.as_ref().map(|key| key.name.clone());
-        definition.client_id = binding.key.as_ref().and_then(|key| key.client_id.clone());
-        definition.shared = binding.shared;
-        definition.selector = binding.selector_text().map(String::from);
-        definition.no_local = binding.no_local.is_some();
-        definition.is_client_defined =
-            !self.topology.is_configured(self.cx, id, &Principal::System);
-        definition.core_filter = binding.origin.core_filter.clone();
+        let definition = SubscriptionDefinition {
+            topic: binding.topic.to_string(),
+            name: binding.key.as_ref().map(|key| key.name.clone()),
+            client_id: binding.key.as_ref().and_then(|key| key.client_id.clone()),
+            shared: binding.shared,
+            selector: binding.selector_text().map(String::from),
+            no_local: binding.no_local.is_some(),
+            is_client_defined: !self.topology.is_configured(self.cx, id, &Principal::System),
+            core_filter: binding.origin.core_filter.clone(),
+        };
 
-        let mut report = SubscriptionReport::default();
-        report.queue = name.to_string();
-        report.definition = definition;
-        report.durable = binding.is_durable();
-        report.consumers = self.queues.topics().consumers(id);
-        report.messages = messages;
-        report.bytes = bytes;
-        report
+        SubscriptionReport {
+            queue: name.to_string(),
+            definition,
+            durable: binding.is_durable(),
+            consumers: self.queues.topics().consumers(id),
+            messages,
+            bytes,
+        }
     }
 
     fn backlog(&self, subscription: QueueId) -> u64 {
@@ -430,14 +430,14 @@ impl Executor<'_> {
             .filter(|(_, binding)| binding.is_durable());
         let backlogs = topics.bindings().map(|(queue, _)| self.backlog(queue));
 
-        let mut totals = TopicTotals::default();
-        totals.temporary_destinations = directory.count_temporary() as u64;
-        totals.first = reports.take(limit).collect();
-        totals.topics = directory.topics(None).count() as u64;
-        totals.subscriptions = topics.bindings().count() as u64;
-        totals.durable_subscriptions = durable.count() as u64;
-        totals.subscription_messages = backlogs.sum();
-        totals
+        TopicTotals {
+            temporary_destinations: directory.count_temporary() as u64,
+            first: reports.take(limit).collect(),
+            topics: directory.topics(None).count() as u64,
+            subscriptions: topics.bindings().count() as u64,
+            durable_subscriptions: durable.count() as u64,
+            subscription_messages: backlogs.sum(),
+        }
     }
 
     /// Returns a reply that travels through the shard of a subscription's queue and back.

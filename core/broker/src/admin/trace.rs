@@ -70,16 +70,16 @@ impl Executor<'_> {
     }
 
     fn unroutable_report(&self, message: &UnroutableMessage, has_id: bool) -> UnroutableReport {
-        let mut report = UnroutableReport::default();
-        report.name = message.name.clone();
-        report.at_ms = message.at_ms;
-        report.has_id = has_id;
-        if message.is_exchange {
-            report.routing_key = Some(message.routing_key.clone());
+        let producer = match &message.producer {
+            Some((user, connection)) if has_id => Some(self.cx.describe_producer(user, connection)),
+            _ => None,
+        };
+        UnroutableReport {
+            name: message.name.clone(),
+            routing_key: message.is_exchange.then(|| message.routing_key.clone()),
+            at_ms: message.at_ms,
+            has_id,
+            producer,
         }
-        if has_id && let Some((user, connection)) = &message.producer {
-            report.producer = Some(self.cx.describe_producer(user, connection));
-        }
-        report
     }
 }

@@ -727,25 +727,6 @@ impl ReplayJob {
             cx.wall_ms()
         };
 
-        let mut report = ReplayReport::default();
-        report.id = record.id;
-        report.is_restore = record.kind == JobKind::Restore;
-        report.is_dry_run = record.target.is_none();
-        report.queue = record.queue.to_string();
-        report.to = record.to.to_string();
-        report.user = record
-            .owner
-            .as_ref()
-            .map(|owner| owner.account.name.clone());
-        report.started_ms = record.started_ms;
-        report.elapsed_ms = until_ms.saturating_sub(record.started_ms);
-        report.state = state;
-        report.is_counting = is_counting;
-        report.total = record.total;
-        report.messages = record.messages;
-        report.has_created_queue = record.has_created_queue;
-        report.detail = (!details.is_empty()).then(|| details.join("; "));
-
         let mut missing = SortedSet::from_iter(self.missing);
         if !is_counting {
             missing.extend(record.unopened.iter().map(|(node, _)| *node));
@@ -753,8 +734,27 @@ impl ReplayJob {
         let members = missing
             .iter()
             .filter_map(|node| cx.members.others.get(node));
-        report.missing_nodes = members.map(|member| member.name.clone()).collect();
-        report
+
+        ReplayReport {
+            id: record.id,
+            is_restore: record.kind == JobKind::Restore,
+            is_dry_run: record.target.is_none(),
+            queue: record.queue.to_string(),
+            to: record.to.to_string(),
+            user: record
+                .owner
+                .as_ref()
+                .map(|owner| owner.account.name.clone()),
+            started_ms: record.started_ms,
+            elapsed_ms: until_ms.saturating_sub(record.started_ms),
+            state,
+            is_counting,
+            total: record.total,
+            messages: record.messages,
+            has_created_queue: record.has_created_queue,
+            detail: (!details.is_empty()).then(|| details.join("; ")),
+            missing_nodes: members.map(|member| member.name.clone()).collect(),
+        }
     }
 }
 

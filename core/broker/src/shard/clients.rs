@@ -13,8 +13,10 @@ pub(super) fn execute(
     match command {
         ClientCommand::List(kind, filter) => list(connections, broker, kind, &filter),
         ClientCommand::Close(kind, id, reason) => {
-            let mut filter = ClientFilter::default();
-            filter.ids = vec![id];
+            let filter = ClientFilter {
+                ids: vec![id],
+                ..ClientFilter::default()
+            };
             let found = list(connections, broker, kind, &filter);
             if let Some(frontend) = connections.by_id(ConnectionId(id.connection))
                 && !found.is_empty()

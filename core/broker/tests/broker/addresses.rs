@@ -139,8 +139,10 @@ fn a_queue_whose_name_looks_like_an_address_stays_reachable() {
 #[test]
 fn queues_beyond_the_limit_are_refused_except_the_dead_letter_queue() {
     each(|world| {
-        let mut options = Options::default();
-        options.max_queues = 3;
+        let options = Options {
+            max_queues: 3,
+            ..Options::default()
+        };
         world.set_options(&options);
         let c = world.client("c");
         let links: Vec<_> = (0..10).map(|n| world[c].sender(&format!("q{n}"))).collect();

@@ -64,8 +64,10 @@ fn plain_beyond_loopback_needs_tls_or_a_setting() {
             log_in(world, p, "PLAIN", ANN),
             "SCRAM-SHA-256 PLAIN, outcome ok"
         );
-        let mut policy = Policy::default();
-        policy.allow_plaintext = true;
+        let policy = Policy {
+            allow_plaintext: true,
+            ..Policy::default()
+        };
         world.set_access(None, policy);
         let p = world.remote_peer(Security::default());
         assert_eq!(
@@ -94,8 +96,10 @@ fn external_is_offered_only_for_a_certificate_that_names_a_user() {
 #[test]
 fn guests_can_be_allowed_on_loopback_but_cannot_take_a_users_name() {
     each(|world| {
-        let mut policy = Policy::default();
-        policy.loopback_guests = true;
+        let policy = Policy {
+            loopback_guests: true,
+            ..Policy::default()
+        };
         world.set_access(Some(users(&[("ann", "")])), policy);
         world.fill("q", [1]);
         world.client_as(0, "c", Some("anybody"));

@@ -146,7 +146,7 @@ fn the_producers_of_a_topic_count_for_its_fullest_subscription() {
                 survey
                     .queues
                     .iter()
-                    .map(|queue| (queue.name.contains("slow"), queue.figures.symptom())),
+                    .map(|queue| (queue.name.contains("slow"), queue.statistics.symptom())),
             );
         }
 

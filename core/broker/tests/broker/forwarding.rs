@@ -12,12 +12,13 @@ use packhorse_broker::{
 pub(crate) fn rule(text: &str) -> Command {
     let (route, selector) = text.split_once(" if ").unwrap_or((text, ""));
     let words = Vec::from_iter(route.split(' ').map(String::from));
-    let mut rule = ForwardingRule::default();
-    (rule.name, rule.selector) = (
-        format!("to-{}", words[2].replace("://", "-")),
-        Some(selector.into()),
-    );
-    (rule.from, rule.redirect, rule.to) = (words[0].clone(), words[1] == ">", words[2..].to_vec());
+    let rule = ForwardingRule {
+        name: format!("to-{}", words[2].replace("://", "-")),
+        selector: Some(selector.into()),
+        from: words[0].clone(),
+        redirect: words[1] == ">",
+        to: words[2..].to_vec(),
+    };
     Command::Routing(RoutingCommand::RulePut(rule))
 }
 

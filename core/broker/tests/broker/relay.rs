@@ -207,8 +207,10 @@ fn a_bad_destination_fails_only_its_message_unless_that_is_settled() {
 #[test]
 fn a_commit_waits_for_new_queues_and_fails_if_one_is_refused() {
     each(|world| {
-        let mut options = Options::default();
-        options.max_queues = 2;
+        let options = Options {
+            max_queues: 2,
+            ..Options::default()
+        };
         world.set_options(&options);
         let c = world.client("c");
         let s = relay(world, c);
@@ -230,8 +232,10 @@ fn a_commit_waits_for_new_queues_and_fails_if_one_is_refused() {
 #[test]
 fn the_rejection_of_a_transactional_send_is_a_transactional_state() {
     each(|world| {
-        let mut options = Options::default();
-        options.max_queues = 1;
+        let options = Options {
+            max_queues: 1,
+            ..Options::default()
+        };
         world.set_options(&options);
         world.declare("only");
 

@@ -18,8 +18,10 @@ fn message(number: u64, durable: bool) -> NewMessage {
 }
 
 fn browse(world: &mut World, queue: &str) -> Vec<MessageReport> {
-    let mut scan = Scan::default();
-    scan.content_bytes = u64::MAX;
+    let scan = Scan {
+        content_bytes: u64::MAX,
+        ..Scan::default()
+    };
     let Reply::Messages(MessageReply::Slice(slice)) =
         world.ask(on(queue, MessageCommand::Scan(scan)))
     else {

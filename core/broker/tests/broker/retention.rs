@@ -33,8 +33,10 @@ fn ask(world: &mut World, command: RetainedCommand) -> RetainedSlice {
 
 fn retained(world: &mut World, queue: QueueId) -> Vec<RetainedReport> {
     let mut all = Vec::new();
-    let mut range = RetainedRange::default();
-    range.content_bytes = u64::MAX;
+    let mut range = RetainedRange {
+        content_bytes: u64::MAX,
+        ..RetainedRange::default()
+    };
     loop {
         let slice = ask(world, RetainedCommand::Scan(queue, range.clone()));
         all.extend(slice.messages);

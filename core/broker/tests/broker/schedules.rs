@@ -92,8 +92,10 @@ fn a_cron_entry_fires_until_it_is_removed() {
 #[test]
 fn a_cron_entry_keeps_the_reading_with_which_it_was_sent() {
     each(|world| {
-        let mut options = packhorse_broker::Options::default();
-        options.classic_cron = true;
+        let options = packhorse_broker::Options {
+            classic_cron: true,
+            ..packhorse_broker::Options::default()
+        };
         world.set_options(&options);
 
         // Classic reads this as the even minutes, and cron as every minute.

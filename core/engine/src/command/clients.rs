@@ -64,13 +64,6 @@ pub struct Blocked {
     pub links: Vec<ClientId>,
 }
 
-impl Blocked {
-    #[doc(hidden)]
-    pub fn new(address: Option<String>, links: Vec<ClientId>) -> Blocked {
-        Blocked { address, links }
-    }
-}
-
 /// Selects connections, sessions or links. The default matches all.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientFilter {
@@ -101,23 +94,6 @@ pub struct ClientReport {
     pub link: Option<LinkReport>,
 }
 
-impl ClientReport {
-    #[doc(hidden)]
-    pub fn new(
-        id: ClientId,
-        connection: ConnectionReport,
-        links: u64,
-        link: Option<LinkReport>,
-    ) -> ClientReport {
-        ClientReport {
-            id,
-            connection,
-            links,
-            link,
-        }
-    }
-}
-
 /// The other end of a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConnectionReport {
@@ -143,25 +119,6 @@ pub struct ConnectionReport {
     pub published_total: u64,
     /// Messages that were delivered to the client.
     pub delivered_total: u64,
-}
-
-impl ConnectionReport {
-    #[doc(hidden)]
-    pub fn new(protocol: &'static str) -> ConnectionReport {
-        ConnectionReport {
-            peer: String::new(),
-            user: String::new(),
-            container: String::new(),
-            virtual_host: String::new(),
-            properties: Vec::new(),
-            protocol,
-            encrypted: false,
-            age_ms: 0,
-            sessions: 0,
-            published_total: 0,
-            delivered_total: 0,
-        }
-    }
 }
 
 /// One link.

@@ -143,19 +143,6 @@ pub struct Slice {
     pub end: Sequence,
 }
 
-impl Slice {
-    #[doc(hidden)]
-    pub fn new(queue: QueueReport, end: Sequence) -> Slice {
-        Slice {
-            queue,
-            messages: Vec::new(),
-            scanned: 0,
-            next: None,
-            end,
-        }
-    }
-}
-
 /// One message in a queue.
 #[derive(Clone, Debug, PartialEq)]
 pub struct MessageReport {
@@ -187,30 +174,6 @@ pub struct MessageReport {
 }
 
 impl MessageReport {
-    #[doc(hidden)]
-    pub fn new(
-        sequence: Sequence,
-        state: State,
-        head: Head,
-        overlay: Overlay,
-        now_ms: u64,
-    ) -> MessageReport {
-        MessageReport {
-            sequence,
-            state,
-            head,
-            bytes: 0,
-            content: None,
-            deliveries: 0,
-            attempts: 0,
-            overlay,
-            holder: None,
-            routed_letter: None,
-            due_in_ms: None,
-            now_ms,
-        }
-    }
-
     /// Returns the message for reading its fields and its body.
     pub fn stored(&self) -> StoredMessage<'_> {
         let MessageReport {
@@ -328,17 +291,6 @@ pub struct Holder {
     pub held_ms: u64,
 }
 
-impl Holder {
-    #[doc(hidden)]
-    pub fn new(link: ClientId, sequence: Sequence, held_ms: u64) -> Holder {
-        Holder {
-            link,
-            sequence,
-            held_ms,
-        }
-    }
-}
-
 /// The reply to [`MessageCommand::Explain`].
 #[derive(Clone, Debug, PartialEq)]
 pub struct Diagnosis {
@@ -355,26 +307,6 @@ pub struct Diagnosis {
     pub rates: Option<Rates>,
     /// Up to 200 consumers of the queue, those with the oldest deliveries first.
     pub consumers: Vec<ConsumerReport>,
-}
-
-impl Diagnosis {
-    #[doc(hidden)]
-    pub fn new(
-        queue: QueueReport,
-        message: Option<MessageReport>,
-        is_dead_letter: bool,
-        causes: Vec<Cause>,
-        rates: Option<Rates>,
-    ) -> Diagnosis {
-        Diagnosis {
-            queue,
-            message,
-            is_dead_letter,
-            causes,
-            rates,
-            consumers: Vec::new(),
-        }
-    }
 }
 
 /// The recent rates of a queue, in messages per second.

@@ -85,25 +85,6 @@ pub struct RetentionReport {
     pub since_ms: Option<i64>,
 }
 
-impl RetentionReport {
-    #[doc(hidden)]
-    pub fn new(id: QueueId, name: String) -> RetentionReport {
-        RetentionReport {
-            id,
-            name,
-            is_deleted: false,
-            is_replaced: false,
-            waiting: 0,
-            messages: 0,
-            bytes: 0,
-            restorable: 0,
-            restorable_bytes: 0,
-            unretained_total: 0,
-            since_ms: None,
-        }
-    }
-}
-
 /// The result of a scan, a search or an erasure.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct RetainedSlice {
@@ -138,21 +119,4 @@ pub struct RetainedReport {
     pub target: Option<String>,
     /// Whether a restore would bring the message back.
     pub is_restorable: bool,
-}
-
-impl RetainedReport {
-    #[doc(hidden)]
-    pub fn new(message: MessageReport, outcome: &'static str) -> RetainedReport {
-        RetainedReport {
-            message,
-            outcome,
-            reason: None,
-            arrived_ms: 0,
-            left_ms: 0,
-            user: None,
-            consumer: None,
-            target: None,
-            is_restorable: false,
-        }
-    }
 }

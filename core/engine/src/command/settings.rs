@@ -67,25 +67,3 @@ pub struct SettingsReport {
     /// The settings and keys that have no effect, because this is a dead-letter or expiry queue.
     pub ignored: Vec<&'static str>,
 }
-
-impl SettingsReport {
-    #[doc(hidden)]
-    pub fn new(
-        name: String,
-        policy: Policy,
-        own: Option<PolicyPatch>,
-        rules: Vec<AddressRule>,
-        home_node: Option<String>,
-    ) -> SettingsReport {
-        SettingsReport {
-            name,
-            policy,
-            own,
-            rules,
-            home_node,
-            applied: AppliedPolicies::default(),
-            from_policies: Vec::new(),
-            ignored: Vec::new(),
-        }
-    }
-}

@@ -230,26 +230,9 @@ pub struct SurveyedQueue {
     /// The queue's name.
     pub name: String,
     /// Its statistics.
-    pub figures: QueueStatistics,
+    pub statistics: QueueStatistics,
     /// Its histograms.
     pub latency: Latency,
-}
-
-impl SurveyedQueue {
-    #[doc(hidden)]
-    pub fn new(
-        id: QueueId,
-        name: String,
-        statistics: QueueStatistics,
-        latency: Latency,
-    ) -> SurveyedQueue {
-        SurveyedQueue {
-            id,
-            name,
-            figures: statistics,
-            latency,
-        }
-    }
 }
 
 /// The answer to a [`SurveyQuery`].
@@ -274,9 +257,7 @@ impl Survey {
     /// that exists only on the other node is appended with the id 0.
     pub fn add_node(&mut self, mut queues: SortedMap<String, QueueStatistics>) {
         for SurveyedQueue {
-            name,
-            figures: statistics,
-            ..
+            name, statistics, ..
         } in &mut self.queues
         {
             let Some(other) = queues.remove(name) else {
@@ -295,7 +276,7 @@ impl Survey {
             self.queues.push(SurveyedQueue {
                 id: QueueId(0),
                 name,
-                figures: statistics,
+                statistics,
                 latency: Latency::default(),
             });
         }
@@ -310,7 +291,7 @@ impl Survey {
         self.latency.add(&other.latency);
         self.queues.extend(other.queues);
         query.keep_first(&mut self.queues, |queue| {
-            (query.order.rank(&queue.figures), &queue.name)
+            (query.order.rank(&queue.statistics), &queue.name)
         });
     }
 }

@@ -147,7 +147,7 @@ keywords!(BridgeMode { Static = "static", Dynamic = "dynamic" });
 keywords!(BridgeDirection { Push = "push", Pull = "pull", Both = "both" });
 keywords!(BridgeProtocol { Auto = "auto", Lanes = "lanes", Amqp = "amqp" });
 
-/// The definition of a bridge. Start from [`Bridge::new`] and assign fields.
+/// The definition of a bridge.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bridge {
     /// The bridge's name, which is unique on this broker.
@@ -271,7 +271,7 @@ impl Bridge {
     }
 }
 
-/// This node's membership of a cluster. Start from [`Cluster::new`] and assign fields.
+/// This node's membership of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cluster {
     /// The cluster's name, which must be the same on all nodes.

@@ -374,9 +374,11 @@ pub fn consumer_options(
     table: Table<'_>,
     is_exclusive: bool,
 ) -> Result<(ConsumerOptions, Option<u64>), Error> {
-    let mut options = ConsumerOptions::default();
+    let mut options = ConsumerOptions {
+        exclusive: is_exclusive,
+        ..ConsumerOptions::default()
+    };
     let mut timeout_ms = None;
-    options.exclusive = is_exclusive;
 
     for argument in significant("a consumer", table) {
         match argument.name {

@@ -332,10 +332,12 @@ impl Source {
             filter = &self.filter;
         }
 
-        let mut options = ConsumerOptions::default();
-        options.priority = priority;
-        options.skips_acquired = browses;
-        options.selector = parse_selector(filter)?;
+        let options = ConsumerOptions {
+            priority,
+            skips_acquired: browses,
+            selector: parse_selector(filter)?,
+            ..ConsumerOptions::default()
+        };
 
         let no_local = filter.no_local.as_deref().map(ClientKey::of);
         Ok(LinkSpec::Consumer(ConsumerSpec {

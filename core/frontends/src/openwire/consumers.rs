@@ -233,9 +233,11 @@ impl Connection {
             "consumers (limits.max_links)",
         )?;
 
-        let mut options = ConsumerOptions::default();
-        options.priority = info.priority.into();
-        options.exclusive = info.exclusive;
+        let mut options = ConsumerOptions {
+            priority: info.priority.into(),
+            exclusive: info.exclusive,
+            ..ConsumerOptions::default()
+        };
         let selector = info
             .selector
             .map(Text::to_str)

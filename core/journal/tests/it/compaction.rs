@@ -39,9 +39,11 @@ fn open(disk: SimDisk, paging: Paging) -> Result<Sim, JournalError> {
         checkpoints,
         ..Options::new(1, 5)
     };
-    let mut safeguards = Safeguards::default();
-    safeguards.paged = true;
-    safeguards.paging = Some(paging);
+    let safeguards = Safeguards {
+        paged: true,
+        paging: Some(paging),
+        ..Safeguards::default()
+    };
     let opened = Sim::open_with(
         disk,
         &options,

@@ -38,10 +38,12 @@ fn open(disk: SimDisk, shards: u16, mode: Mode) -> Journal {
         wall_ms: 1_000_000,
     };
 
-    let mut safeguards = Safeguards::default();
-    safeguards.paged = paged;
-    safeguards.paging = paged.then(|| Paging::new(3, 0));
-    safeguards.compaction_allowance = (mode == Mode::Compacted).then_some(0);
+    let safeguards = Safeguards {
+        paged,
+        paging: paged.then(|| Paging::new(3, 0)),
+        compaction_allowance: (mode == Mode::Compacted).then_some(0),
+        ..Safeguards::default()
+    };
 
     let (sim, _) = Sim::open_with(disk, &options, safeguards, now, UncleanExit::Crash)
         .unwrap_or_else(|(error, _)| panic!("{error}"));

@@ -29,9 +29,11 @@ fn open(disk: SimDisk, paged: bool) -> Result<Sim, JournalError> {
         ..Options::new(1, 5)
     };
 
-    let mut safeguards = Safeguards::default();
-    safeguards.paged = paged;
-    safeguards.paging = Some(Paging::new(128, 2048));
+    let safeguards = Safeguards {
+        paged,
+        paging: Some(Paging::new(128, 2048)),
+        ..Safeguards::default()
+    };
 
     let opened = Sim::open_with(
         disk,

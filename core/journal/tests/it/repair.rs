@@ -27,8 +27,10 @@ pub(crate) fn salvage(mut disk: SimDisk) -> (Findings, SimDisk) {
 }
 
 fn open(disk: SimDisk, checkpoints: Checkpoints) -> Sim {
-    let mut safeguards = Safeguards::default();
-    safeguards.paging = Some(Paging::new(8, 0)).filter(|_| checkpoints.at_stop);
+    let safeguards = Safeguards {
+        paging: Some(Paging::new(8, 0)).filter(|_| checkpoints.at_stop),
+        ..Safeguards::default()
+    };
     let options = Options {
         segment_bytes: 256 * 1024,
         checkpoints,

@@ -293,13 +293,18 @@ impl Inspection<'_> {
         let traffic = self.traffic(&lane.meter, backlog, moving);
         let epoch = lane.source().epoch();
         let credit = lane.credit();
-        let mut report = LaneReport::default();
-        report.outgoing = true;
-        report.state = state;
-        report.stall = stall;
-        report.epoch = epoch;
-        report.credit = credit;
-        report.traffic = traffic;
+        let report = LaneReport {
+            outgoing: true,
+            state,
+            stall,
+            epoch,
+            credit,
+            traffic,
+            id: String::new(),
+            queue: String::new(),
+            peer: String::new(),
+            bridge: None,
+        };
         Row {
             peer: lane.id.peer,
             peer_queue: lane.id.peer_queue,
@@ -341,12 +346,18 @@ impl Inspection<'_> {
         let epoch = lane.target.epoch();
         let credit = lane.outstanding();
         let traffic = self.traffic(&lane.meter, backlog, 0);
-        let mut report = LaneReport::default();
-        report.state = state;
-        report.stall = stall;
-        report.epoch = epoch;
-        report.credit = credit;
-        report.traffic = traffic;
+        let report = LaneReport {
+            state,
+            stall,
+            epoch,
+            credit,
+            traffic,
+            id: String::new(),
+            queue: String::new(),
+            outgoing: false,
+            peer: String::new(),
+            bridge: None,
+        };
         Row {
             peer,
             peer_queue,
@@ -361,9 +372,11 @@ impl Inspection<'_> {
     fn without_lane(&self, pairing: &Pairing, outgoing: bool) -> Option<Row> {
         let peer = pairing.session.peer();
         let idle = Meter::default();
-        let mut report = LaneReport::default();
-        report.outgoing = outgoing;
-        report.traffic = self.traffic(&idle, 0, 0);
+        let mut report = LaneReport {
+            outgoing,
+            traffic: self.traffic(&idle, 0, 0),
+            ..LaneReport::default()
+        };
 
         if let Some(links) = &pairing.plain {
             let (link, backlog) = if outgoing {

@@ -111,29 +111,29 @@ pub(super) fn encode_bridge(bridge: &Bridge) -> Vec<u8> {
 }
 
 pub(super) fn decode_bridge(name: String, input: &mut &[u8]) -> Result<Bridge, Malformed> {
-    let mut bridge = Bridge::default();
-    bridge.name = name;
-    bridge.peer = host_port(&Wire::get(input)?);
-    bridge.tls = Option::get(input)?.map(|(ca_file, (cert_file, key_file))| {
-        let mut tls = DialTls::default();
-        tls.ca_file = ca_file;
-        tls.cert_file = cert_file;
-        tls.key_file = key_file;
-        tls
-    });
-    bridge.user = Wire::get(input)?;
-    bridge.password = Option::<&str>::get(input)?.map(Secret::new);
-    bridge.include = Wire::get(input)?;
-    bridge.exclude = Wire::get(input)?;
-    bridge.mode = BridgeMode::parse(Wire::get(input)?).ok_or(Malformed("mode"))?;
-    bridge.direction = BridgeDirection::parse(Wire::get(input)?).ok_or(Malformed("direction"))?;
-    bridge.protocol = BridgeProtocol::parse(Wire::get(input)?).ok_or(Malformed("protocol"))?;
-    bridge.max_hops = Wire::get(input)?;
-    bridge.window = Wire::get(input)?;
-    bridge.prefer_local = Wire::get(input)?;
-    bridge.address_prefix = Wire::get(input)?;
-    bridge.hostname = Wire::get(input)?;
-    bridge.enabled = Wire::get(input)?;
+    let mut bridge = Bridge {
+        name,
+        peer: host_port(&Wire::get(input)?),
+        tls: Option::get(input)?.map(|(ca_file, (cert_file, key_file))| DialTls {
+            ca_file,
+            cert_file,
+            key_file,
+        }),
+        user: Wire::get(input)?,
+        password: Option::<&str>::get(input)?.map(Secret::new),
+        include: Wire::get(input)?,
+        exclude: Wire::get(input)?,
+        mode: BridgeMode::parse(Wire::get(input)?).ok_or(Malformed("mode"))?,
+        direction: BridgeDirection::parse(Wire::get(input)?).ok_or(Malformed("direction"))?,
+        protocol: BridgeProtocol::parse(Wire::get(input)?).ok_or(Malformed("protocol"))?,
+        max_hops: Wire::get(input)?,
+        window: Wire::get(input)?,
+        prefer_local: Wire::get(input)?,
+        address_prefix: Wire::get(input)?,
+        hostname: Wire::get(input)?,
+        enabled: Wire::get(input)?,
+        ..Bridge::default()
+    };
 
     while !input.is_empty() {
         bridge.other_addresses.push(host_port(&Wire::get(input)?));
@@ -167,8 +167,10 @@ mod tests {
             b"\0\0\0\x01h\x16\x28\x01\x01\0\0\0\x02ca\0\0\x01\0\0\0\x01u\x01\0\0\0\x01p\0\0\0\x01\0\0\0\x01#\0\0\0\0\
                        \0\0\0\x06static\0\0\0\x04push\0\0\0\x04auto\x08\0\0\x40\0\x01\0\x01\0\0\0\x01v\x01";
         let mut bridge = Bridge::new("b", HostPort::new("h", 5672));
-        let mut tls = DialTls::default();
-        tls.ca_file = Some("ca".into());
+        let tls = DialTls {
+            ca_file: Some("ca".into()),
+            ..DialTls::default()
+        };
 
         bridge.tls = Some(tls);
         bridge.user = Some("u".into());

@@ -146,10 +146,17 @@ impl RemoteBridges {
             ));
             let mut definition = bridge;
             definition.password = None;
-            let mut unknown = BridgeReport::default();
-            unknown.definition = definition;
-            unknown.stall = stall;
-            unknown.node = name;
+            let unknown = BridgeReport {
+                definition,
+                stall,
+                node: name,
+                from_config: false,
+                state: Default::default(),
+                protocol: None,
+                peer_name: None,
+                connects_total: 0,
+                traffic: Default::default(),
+            };
             reports
                 .entry(unknown.definition.name.clone())
                 .or_insert((node, unknown));

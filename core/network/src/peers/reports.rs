@@ -150,7 +150,7 @@ impl Peers {
             .collect()
     }
 
-    fn bridge_report(&self, cx: &Context, bridge: Bridge, survey: &Survey) -> BridgeReport {
+    fn bridge_report(&self, cx: &Context, mut bridge: Bridge, survey: &Survey) -> BridgeReport {
         let terms = bridges::terms(&bridge);
         let dial = self.dials.get(&DialKey::Bridge(bridge.name.clone()));
         let (state, stall) = self.bridge_state(&bridge);
@@ -179,25 +179,25 @@ impl Peers {
         let is_everywhere = placement::list(cx, Some(&bridge.name))
             .iter()
             .any(|placement| placement.node.is_none());
-        let is_enabled = bridge.enabled && !self.is_held(&bridge);
-
-        let mut report = BridgeReport::default();
-        report.node =
-            (cx.network.cluster.is_some() && !is_everywhere).then(|| cx.config.broker_name.clone());
-        report.from_config = bridges::configured(cx, &bridge.name).is_some();
-        report.definition = bridge;
-        report.definition.password = None;
-        report.definition.enabled = is_enabled;
-        report.state = state;
-        report.stall = stall.or(lane_stall);
-        if report.stall.is_none() && pulls_nothing {
-            report.stall = Some(Stall::new("not-found", hint));
+        let mut stall = stall.or(lane_stall);
+        if stall.is_none() && pulls_nothing {
+            stall = Some(Stall::new("not-found", hint));
         }
-        report.protocol = protocol;
-        report.peer_name = peer_name;
-        report.connects_total = dial.map_or(0, |dial| dial.connects);
-        report.traffic = traffic;
-        report
+
+        bridge.enabled = bridge.enabled && !self.is_held(&bridge);
+        bridge.password = None;
+        BridgeReport {
+            node: (cx.network.cluster.is_some() && !is_everywhere)
+                .then(|| cx.config.broker_name.clone()),
+            from_config: bridges::configured(cx, &bridge.name).is_some(),
+            definition: bridge,
+            state,
+            stall,
+            protocol,
+            peer_name,
+            connects_total: dial.map_or(0, |dial| dial.connects),
+            traffic,
+        }
     }
 
     pub(super) fn cluster_report(&self, cx: &Context, survey: &Survey) -> ClusterReport {
@@ -217,22 +217,22 @@ impl Peers {
         }
 
         let cluster = cx.network.cluster.as_ref();
-        let mut report = ClusterReport::default();
-        report.name = cluster.map(|cluster| cluster.name.clone());
-        report.node = cx.config.broker_name.clone();
-        report.advertise = cluster.and_then(|cluster| cluster.advertise.clone());
-        report.draining = self.draining;
         let retention_obstacle = self.retention_obstacle(survey);
-        report.drained = self.draining
-            && survey.messages == 0
-            && survey.open_lanes == 0
-            && retention_obstacle.is_none();
-        report.drain_obstacle = self.drain_obstacle(survey).or(retention_obstacle);
-        report.messages = survey.messages;
-        report.peers = peers;
-        report.log = cx.log_report();
-        report.traffic = sum(survey, &|_| true).0;
-        report
+        ClusterReport {
+            name: cluster.map(|cluster| cluster.name.clone()),
+            node: cx.config.broker_name.clone(),
+            advertise: cluster.and_then(|cluster| cluster.advertise.clone()),
+            draining: self.draining,
+            drained: self.draining
+                && survey.messages == 0
+                && survey.open_lanes == 0
+                && retention_obstacle.is_none(),
+            drain_obstacle: self.drain_obstacle(survey).or(retention_obstacle),
+            messages: survey.messages,
+            peers,
+            traffic: sum(survey, &|_| true).0,
+            log: cx.log_report(),
+        }
     }
 
     /// Returns the other nodes by name, and then the addresses that no node has answered at.
@@ -259,12 +259,14 @@ impl Peers {
                 None => Some(Stall::new("disconnected", "it is not connected")),
             };
 
-            let mut report = PeerReport::default();
-            report.node = Some(known.node.clone());
-            report.broker = broker;
-            report.address = address;
-            report.state = state;
-            report.stall = stall;
+            let report = PeerReport {
+                node: Some(known.node.clone()),
+                broker,
+                address,
+                state,
+                stall,
+                traffic: Default::default(),
+            };
 
             nodes.push(report);
         }
@@ -285,10 +287,14 @@ impl Peers {
                 let (state, stall) = self.state(Some(dial), &|connection| {
                     connection.dial.as_ref() == Some(key)
                 });
-                let mut report = PeerReport::default();
-                report.address = Some(address.clone());
-                report.state = state;
-                report.stall = stall;
+                let report = PeerReport {
+                    address: Some(address.clone()),
+                    state,
+                    stall,
+                    node: None,
+                    broker: None,
+                    traffic: Default::default(),
+                };
 
                 nodes.push(report);
             }

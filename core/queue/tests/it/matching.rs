@@ -90,8 +90,10 @@ fn backlog() -> Queue {
 
 fn subscribe(queue: &mut Queue, id: u64, selector: &str) {
     let consumer = ConsumerId(id);
-    let mut options = ConsumerOptions::default();
-    options.selector = Some(Selector::parse(selector).unwrap().into());
+    let options = ConsumerOptions {
+        selector: Some(Selector::parse(selector).unwrap().into()),
+        ..ConsumerOptions::default()
+    };
     handle(
         queue,
         Input::Subscribe {

@@ -6,8 +6,10 @@ use packhorse_model::{Policy, QueueName};
 #[test]
 fn a_backlog_expires_in_slices_and_a_full_target_is_offered_only_a_few() {
     let mut rig = Rig::new(0);
-    let mut policy = Policy::default();
-    policy.expiry = QueueName::new("DLQ").ok();
+    let policy = Policy {
+        expiry: QueueName::new("DLQ").ok(),
+        ..Policy::default()
+    };
     rig.set_policy(policy);
     rig.send_all(5_000);
     assert!(

@@ -260,7 +260,10 @@ impl Broker<'_> {
         let mut blocked: Vec<_> = self.queues.blocked().collect();
         if self.cx.storage.pressure().low_space && !self.links.starved.is_empty() {
             let links = self.links.starved.iter().map(|link| link.id()).collect();
-            blocked.push(Blocked::new(None, links));
+            blocked.push(Blocked {
+                address: None,
+                links,
+            });
         }
         blocked
     }

@@ -39,10 +39,11 @@ impl Broker<'_> {
             QueueKind::Topic => (name.map(|name| format!("topic://{name}")), None),
             _ => (name.clone(), name),
         };
-        let mut report = LinkReport::default();
-        report.role = role;
-        report.address = address;
-        report.queue = queue;
-        report
+        LinkReport {
+            role,
+            address,
+            queue,
+            ..LinkReport::default()
+        }
     }
 }

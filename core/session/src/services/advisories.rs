@@ -385,10 +385,12 @@ impl Advisories {
         };
 
         self.last_read += 1;
-        let mut scan = Scan::default();
-        scan.from = from;
-        scan.below = from + 1;
-        scan.content_bytes = FIELDS_BYTES.into();
+        let scan = Scan {
+            from,
+            below: from + 1,
+            content_bytes: FIELDS_BYTES.into(),
+            ..Scan::default()
+        };
 
         let command = MessageCommand::Scan(scan);
         let id = AGENT_COMMANDS.start + self.last_read;

@@ -78,10 +78,12 @@ impl HostSweep {
         } else {
             FIELDS_BYTES.into()
         };
-        let mut scan = Scan::default();
-        scan.from = self.rest.start;
-        scan.below = self.rest.end;
-        scan.content_bytes = content_bytes;
+        let scan = Scan {
+            from: self.rest.start,
+            below: self.rest.end,
+            content_bytes,
+            ..Scan::default()
+        };
         self.run(broker, MessageCommand::Scan(scan));
     }
 

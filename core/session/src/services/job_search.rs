@@ -123,11 +123,13 @@ impl JobSearch {
             Searched::Destination => vec![State::Scheduled],
         };
 
-        let mut scan = Scan::default();
-        scan.from = rest.start;
-        scan.below = rest.end;
-        scan.states = states;
-        scan.content_bytes = FIELDS_BYTES.into();
+        let scan = Scan {
+            from: rest.start,
+            below: rest.end,
+            states,
+            content_bytes: FIELDS_BYTES.into(),
+            ..Scan::default()
+        };
 
         self.run(broker, MessageCommand::Scan(scan));
     }

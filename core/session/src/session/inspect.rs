@@ -95,12 +95,12 @@ impl Session {
                 return None;
             }
 
-            Some(ClientReport::new(
-                self.part_id(part.number),
-                self.describe_connection(broker, protocol, sessions),
-                part.links as u64,
+            Some(ClientReport {
+                id: self.part_id(part.number),
+                connection: self.describe_connection(broker, protocol, sessions),
+                links: part.links as u64,
                 link,
-            ))
+            })
         })
     }
 
@@ -129,11 +129,10 @@ impl Session {
                 report.prefetch = prefetch;
                 report
             }
-            LinkEnd::Coordinator => {
-                let mut report = LinkReport::default();
-                report.role = "coordinator";
-                report
-            }
+            LinkEnd::Coordinator => LinkReport {
+                role: "coordinator",
+                ..LinkReport::default()
+            },
         };
 
         report.session = self.part_id(link.session);
@@ -149,18 +148,19 @@ impl Session {
         sessions: usize,
     ) -> ConnectionReport {
         let peer = &self.peer;
-        let mut report = ConnectionReport::new(protocol);
-        report.peer = peer.address.to_string();
-        report.user = clip(peer.user.name()).into();
-        report.container = clip(&peer.client_id).into();
-        report.properties = peer.properties.0.to_vec();
-        report.virtual_host = packhorse_model::Host::of(&peer.host_prefix).name().into();
-        report.encrypted = self.is_encrypted();
-        report.age_ms = broker.mono_ms().saturating_sub(self.began_ms);
-        report.sessions = sessions as u64;
-        report.published_total = self.txns.published;
-        report.delivered_total = self.txns.delivered;
-        report
+        ConnectionReport {
+            protocol,
+            peer: peer.address.to_string(),
+            user: clip(peer.user.name()).into(),
+            container: clip(&peer.client_id).into(),
+            properties: peer.properties.0.to_vec(),
+            virtual_host: packhorse_model::Host::of(&peer.host_prefix).name().into(),
+            encrypted: self.is_encrypted(),
+            age_ms: broker.mono_ms().saturating_sub(self.began_ms),
+            sessions: sessions as u64,
+            published_total: self.txns.published,
+            delivered_total: self.txns.delivered,
+        }
     }
 }
 

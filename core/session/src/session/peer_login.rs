@@ -164,17 +164,18 @@ fn login_refused(why: impl std::fmt::Display) -> Stall {
 /// Returns a bridge's SASL credentials. Many brokers offer only PLAIN, so that is allowed even
 /// without TLS, unless the bridge's protocol requires a Packhorse peer.
 fn credentials(bridge: &Bridge) -> Credentials {
-    let mut credentials = Credentials::default();
     let password = bridge
         .password
         .as_ref()
         .map_or("", |password| password.expose());
-    credentials.password = bridge.user.clone().map(|user| (user, password.into()));
-    credentials.certificate = bridge
-        .tls
-        .as_ref()
-        .is_some_and(|tls| tls.cert_file.is_some());
-    credentials.allow_plain = bridge.tls.is_some() || bridge.protocol != BridgeProtocol::Lanes;
-    credentials.max_iterations = MAX_ITERATIONS;
-    credentials
+    Credentials {
+        password: bridge.user.clone().map(|user| (user, password.into())),
+        certificate: bridge
+            .tls
+            .as_ref()
+            .is_some_and(|tls| tls.cert_file.is_some()),
+        allow_plain: bridge.tls.is_some() || bridge.protocol != BridgeProtocol::Lanes,
+        max_iterations: MAX_ITERATIONS,
+        ..Credentials::default()
+    }
 }

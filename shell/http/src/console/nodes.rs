@@ -161,7 +161,7 @@ impl Visit {
                 rates: rates.or_else(|| console.history.rates(Some(queue.id))),
                 id: queue.id,
                 name: queue.name,
-                statistics: queue.figures,
+                statistics: queue.statistics,
                 symptom: verdict.symptom,
                 severity: verdict.severity(),
                 explanation: verdict.explanation,

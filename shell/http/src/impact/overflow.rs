@@ -61,8 +61,10 @@ impl OverflowCounter<'_> {
     /// the user, so the scan needs none of the user's rights.
     async fn scan(&mut self, queue: &QueuePreview) -> Option<u64> {
         self.scanned_queues += 1;
-        let mut scan = Scan::default();
-        scan.states = vec![MessageState::Available];
+        let mut scan = Scan {
+            states: vec![MessageState::Available],
+            ..Scan::default()
+        };
         let mut messages = 0;
         let mut bytes = 0;
 

@@ -64,10 +64,12 @@ pub(crate) async fn count_dead_letters(
     request.query.allow(&["after"])?;
     let queue = open(app, &request)?;
     let started = Instant::now();
-    let mut scan = Scan::default();
+    let mut scan = Scan {
+        from: page_start(&request.query)?,
+        finds_dead_letters: true,
+        ..Scan::default()
+    };
     let mut groups = SortedMap::new();
-    scan.from = page_start(&request.query)?;
-    scan.finds_dead_letters = true;
 
     let next = loop {
         let slice = queue.advance(&mut scan).await?;

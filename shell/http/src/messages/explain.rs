@@ -75,8 +75,10 @@ async fn among_dead_letters(subject: &Subject) -> Result<Option<Explanation>, Pr
     let QueueHandle {
         app, user, name, ..
     } = &subject.queue;
-    let mut scan = Scan::default();
-    scan.origin = Some(crate::queues::resolve(app, name).await?);
+    let scan = Scan {
+        origin: Some(crate::queues::resolve(app, name).await?),
+        ..Scan::default()
+    };
 
     let had_sequence = |message: &MessageReport| {
         message.dead_letter().map(|letter| letter.sequence) == subject.sequence
@@ -266,8 +268,10 @@ async fn is_clustered(app: &App) -> Result<bool, Problem> {
 }
 
 async fn lanes_of(app: &App, queue: &str) -> Result<Vec<LaneReport>, Problem> {
-    let mut filter = LaneFilter::default();
-    filter.queue = Some(queue.into());
+    let filter = LaneFilter {
+        queue: Some(queue.into()),
+        ..LaneFilter::default()
+    };
     let command = Command::Network(NetworkCommand::LaneList(filter));
     match app.gateway.ask(ShardId(0), command).await? {
         Reply::Network(NetworkReply::Lanes { lanes, .. }) => Ok(lanes),

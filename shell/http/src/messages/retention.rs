@@ -63,8 +63,10 @@ async fn require_reports(queue: &QueueHandle) -> Result<Vec<RetentionReport>, Pr
     let reports = reports(&queue.app, &queue.user, Some(&queue.name)).await?;
     if reports.is_empty() {
         // An empty scan tells a missing right from a missing queue.
-        let mut probe = Scan::default();
-        probe.limit = 0;
+        let mut probe = Scan {
+            limit: 0,
+            ..Scan::default()
+        };
         queue.advance(&mut probe).await?;
     }
     Ok(reports)

@@ -66,12 +66,14 @@ impl Subject {
         let Some(sequence) = self.sequence else {
             return self.find_id(&self.queue, Scan::default()).await;
         };
-        let mut scan = Scan::default();
-        scan.from = sequence;
-        scan.below = sequence.saturating_add(1);
-        scan.states = MessageState::ALL.into();
-        scan.content_bytes = content_bytes;
-        scan.finds_dead_letters = self.finds_dead_letters;
+        let scan = Scan {
+            from: sequence,
+            below: sequence.saturating_add(1),
+            states: MessageState::ALL.into(),
+            content_bytes,
+            finds_dead_letters: self.finds_dead_letters,
+            ..Scan::default()
+        };
         self.queue.find(scan, |_| true).await
     }
 

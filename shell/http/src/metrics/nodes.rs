@@ -87,7 +87,7 @@ impl NodeSeries {
                 .map(|queue| QueueSeries {
                     queue: queue.name.clone(),
                     node: name.into(),
-                    values: of_queue(&queue.figures.counters),
+                    values: of_queue(&queue.statistics.counters),
                 })
                 .collect(),
         };

@@ -167,13 +167,13 @@ pub(super) fn encode(out: &mut DescriptorEncoder<'_>, survey: &Survey) -> fmt::R
             seconds(ms(&survey.all)),
         )?;
         by_queue(survey, out, name, help, MetricType::Gauge, |out, queue| {
-            out.encode_gauge(&seconds(ms(&queue.figures)))
+            out.encode_gauge(&seconds(ms(&queue.statistics)))
         })?;
     }
 
     for (name, help, value) in GAUGES {
         by_queue(survey, out, name, help, MetricType::Gauge, |out, queue| {
-            out.encode_gauge(&value(&queue.figures))
+            out.encode_gauge(&value(&queue.statistics))
         })?;
     }
 
@@ -184,7 +184,7 @@ pub(super) fn encode(out: &mut DescriptorEncoder<'_>, survey: &Survey) -> fmt::R
             name,
             help,
             MetricType::Counter,
-            |out, queue| out.encode_counter::<NoLabelSet, _, f64>(&value(&queue.figures), None),
+            |out, queue| out.encode_counter::<NoLabelSet, _, f64>(&value(&queue.statistics), None),
         )?;
     }
 
@@ -217,7 +217,7 @@ fn by_queue(
     let help = format!("{help}, by queue");
     let mut family = out.encode_descriptor(&name, &help, None, kind)?;
     for queue in &survey.queues {
-        let role = if queue.figures.dead_letters {
+        let role = if queue.statistics.dead_letters {
             "dead-letter"
         } else {
             "work"

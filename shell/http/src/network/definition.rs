@@ -49,10 +49,11 @@ pub(super) fn into_bridge(arguments: BridgeArguments, name: &str) -> Result<Brid
     let mut bridge = Bridge::new(name, url.address());
     bridge.other_addresses = other_addresses;
 
-    let mut tls = DialTls::default();
-    tls.ca_file = arguments.ca_file;
-    tls.cert_file = arguments.cert_file;
-    tls.key_file = arguments.key_file;
+    let tls = DialTls {
+        ca_file: arguments.ca_file,
+        cert_file: arguments.cert_file,
+        key_file: arguments.key_file,
+    };
     if !url.tls && tls != DialTls::default() {
         return Err("peer must start with amqps:// if a certificate or key is given".into());
     }
@@ -132,9 +133,11 @@ pub fn check_tls_files(tls: &DialTls) -> Result<(), String> {
     if *tls == DialTls::default() {
         return Ok(());
     }
-    let mut client = packhorse_tls::ClientOptions::default();
-    client.ca_file = tls.ca_file.as_ref().map(Into::into);
-    client.cert_file = tls.cert_file.as_ref().map(Into::into);
-    client.key_file = tls.key_file.as_ref().map(Into::into);
+    let client = packhorse_tls::ClientOptions {
+        ca_file: tls.ca_file.as_ref().map(Into::into),
+        cert_file: tls.cert_file.as_ref().map(Into::into),
+        key_file: tls.key_file.as_ref().map(Into::into),
+        ..packhorse_tls::ClientOptions::default()
+    };
     client.load().map(drop).map_err(|error| error.to_string())
 }

@@ -99,8 +99,10 @@ impl Snapshot {
 
 impl QueueEnd {
     async fn find(app: &App, queue: String) -> Result<Option<QueueEnd>, Problem> {
-        let mut scan = Scan::default();
-        scan.limit = 0;
+        let scan = Scan {
+            limit: 0,
+            ..Scan::default()
+        };
 
         let command = MessageCommand::Scan(scan);
         match app.ask(Command::Messages { queue, command }).await? {

@@ -132,14 +132,15 @@ pub(super) async fn answer(
     body: &str,
 ) -> Result<Response, Problem> {
     let body: Value = serde_json::from_str(body).unwrap_or_default();
-    let mut request = HoldRequest::default();
-    request.id = body["id"].as_u64().unwrap_or_default();
-    request.queue = body["queue"].as_str().map(String::from);
-    request.lease_ms = LEASE_MS;
-    request.step = match method {
-        "POST" => HoldStep::Begin,
-        "PUT" => HoldStep::Renew,
-        _ => HoldStep::End,
+    let request = HoldRequest {
+        id: body["id"].as_u64().unwrap_or_default(),
+        queue: body["queue"].as_str().map(String::from),
+        lease_ms: LEASE_MS,
+        step: match method {
+            "POST" => HoldStep::Begin,
+            "PUT" => HoldStep::Renew,
+            _ => HoldStep::End,
+        },
     };
 
     let moving = match execute(app, user, request.clone()).await {

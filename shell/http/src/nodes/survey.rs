@@ -82,7 +82,7 @@ impl ClusterSurvey {
         }
         let mut all = ClusterSurvey::new(app, survey(app, here).await?, others);
         query.keep_first(&mut all.sums.queues, |queue| {
-            (query.order.rank(&queue.figures), &queue.name)
+            (query.order.rank(&queue.statistics), &queue.name)
         });
         Ok(all)
     }
@@ -91,11 +91,11 @@ impl ClusterSurvey {
         let used = sums
             .queues
             .iter()
-            .filter(|queue| queue.figures != QueueStatistics::default());
+            .filter(|queue| queue.statistics != QueueStatistics::default());
         let mut nodes = vec![NodeSurvey {
             node: app.node.name.clone(),
             queues: Ok(used
-                .map(|queue| (queue.name.clone(), queue.figures))
+                .map(|queue| (queue.name.clone(), queue.statistics))
                 .collect()),
             all: sums.all,
             dead_letters: sums.dead_letters,
@@ -189,7 +189,7 @@ async fn respond(app: &App, query: SurveyQuery) -> Result<Response, Problem> {
 
     let mut rows = Vec::new();
     for mut queue in survey.queues {
-        let numbers = encode(&mut queue.figures);
+        let numbers = encode(&mut queue.statistics);
         let is_idle = !queue.id.is_transient() && numbers.iter().all(|number| *number == 0);
         if omits_idle && is_idle {
             continue;
@@ -264,12 +264,14 @@ fn number(value: &Value) -> u64 {
 }
 
 fn decode(row: &Value) -> (String, QueueStatistics) {
-    let mut statistics = QueueStatistics::default();
     let flags = number(&row[1]);
-    statistics.full = flags & 1 != 0;
-    statistics.paused = flags & 2 != 0;
-    statistics.dead_letters = flags & 4 != 0;
-    statistics.keeps_up = flags & 8 != 0;
+    let mut statistics = QueueStatistics {
+        full: flags & 1 != 0,
+        paused: flags & 2 != 0,
+        dead_letters: flags & 4 != 0,
+        keeps_up: flags & 8 != 0,
+        ..QueueStatistics::default()
+    };
     for (column, index) in columns(&mut statistics).into_iter().zip(2_usize..) {
         *column = number(&row[index]);
     }

@@ -198,10 +198,13 @@ pub(super) fn show_binding(binding: &BindingDefinition) -> Value {
 
 /// Returns the binding that every queue has from the default exchange.
 fn implicit_binding(queue: String) -> BindingDefinition {
-    let mut binding = BindingDefinition::default();
-    binding.key = FullName::parse(&queue).local().into();
-    binding.destination = queue;
-    binding
+    BindingDefinition {
+        key: FullName::parse(&queue).local().into(),
+        destination: queue,
+        source: String::new(),
+        to_exchange: false,
+        arguments: Default::default(),
+    }
 }
 
 async fn query(call: &Call, command: RoutingCommand) -> Result<Vec<BindingDefinition>, Problem> {

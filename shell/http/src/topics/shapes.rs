@@ -92,16 +92,16 @@ pub(crate) fn subscription_definition(
         ));
     }
 
-    let mut definition = SubscriptionDefinition::default();
-    definition.topic = arguments.topic;
-    definition.name = Some(arguments.name);
-    definition.client_id = arguments.client_id;
-    definition.shared = arguments.shared == Some(true);
-    definition.selector = arguments.selector;
-    definition.no_local = arguments.no_local == Some(true);
-    definition.is_client_defined = arguments.configured == Some(false);
-    definition.core_filter = arguments.core_filter;
-    Ok(definition)
+    Ok(SubscriptionDefinition {
+        topic: arguments.topic,
+        name: Some(arguments.name),
+        client_id: arguments.client_id,
+        shared: arguments.shared == Some(true),
+        selector: arguments.selector,
+        no_local: arguments.no_local == Some(true),
+        is_client_defined: arguments.configured == Some(false),
+        core_filter: arguments.core_filter,
+    })
 }
 
 /// Returns the settings that a new subscription's queue gets.

@@ -62,7 +62,7 @@ fn span(span: &Span) -> Value {
     let (operation, kind) = match span.event {
         SpanEvent::Deliver { .. } => ("deliver", KIND_PRODUCER),
         SpanEvent::Settle { .. } => ("settle", KIND_INTERNAL),
-        _ => ("enqueue", KIND_CONSUMER),
+        SpanEvent::Enqueue => ("enqueue", KIND_CONSUMER),
     };
 
     attributes.push(text("messaging.operation.name", operation));

@@ -42,10 +42,9 @@ pub(crate) fn play(command: NetworkCommand) -> NetworkReply {
             let lanes = ids
                 .by_ref()
                 .take(filter.limit.unwrap_or(usize::MAX))
-                .map(|id| {
-                    let mut lane = LaneReport::default();
-                    lane.id = id;
-                    lane
+                .map(|id| LaneReport {
+                    id,
+                    ..LaneReport::default()
                 });
             NetworkReply::Lanes {
                 lanes: lanes.collect(),

@@ -61,19 +61,23 @@ impl Server {
         let dir = tempfile::tempdir().unwrap();
         let ca = Authority::new(&dir);
         let files = ca.server(&["localhost"]);
-        let mut tls = ServerOptions::default();
-        tls.cert_file = files.cert;
-        tls.key_file = Some(files.key);
-        tls.client_ca_file = Some(ca.cert.clone());
+        let tls = ServerOptions {
+            cert_file: files.cert,
+            key_file: Some(files.key),
+            client_ca_file: Some(ca.cert.clone()),
+            ..ServerOptions::default()
+        };
 
         let mut websocket = WebSocketOptions::new(&["lines"]);
         websocket.allowed_origins = vec!["https://App.example/".into()];
         websocket.max_message_bytes = 200_000;
 
-        let mut layers = Layers::default();
-        layers.tls = (scheme != Scheme::Ws).then(|| SharedServerTls::new(tls.load().unwrap()));
-        layers.tls_preamble = Some(*b"STARTTLS");
-        layers.websocket = (scheme != Scheme::Tls).then(|| websocket.into());
+        let mut layers = Layers {
+            tls: (scheme != Scheme::Ws).then(|| SharedServerTls::new(tls.load().unwrap())),
+            tls_preamble: Some(*b"STARTTLS"),
+            websocket: (scheme != Scheme::Tls).then(|| websocket.into()),
+            ..Layers::default()
+        };
         adjust(&mut layers);
 
         let bound = Bound::bind("127.0.0.1:0".parse().unwrap()).unwrap();
@@ -113,8 +117,10 @@ impl Server {
     }
 
     fn encrypt(&self, tcp: TcpStream) -> Box<dyn Stream> {
-        let mut options = ClientOptions::default();
-        options.ca_file = Some(self.ca.cert.clone());
+        let options = ClientOptions {
+            ca_file: Some(self.ca.cert.clone()),
+            ..ClientOptions::default()
+        };
         let connection =
             ClientConnection::new(options.load().unwrap(), server_name("localhost").unwrap())
                 .unwrap();

@@ -43,10 +43,11 @@ fn dial(arguments: &str) -> Effect {
         words.next().unwrap(),
         words.next().unwrap().parse().unwrap(),
     );
-    let mut tls = DialTls::default();
-    tls.ca_file = words.next();
-    tls.cert_file = words.next();
-    tls.key_file = words.next();
+    let tls = DialTls {
+        ca_file: words.next(),
+        cert_file: words.next(),
+        key_file: words.next(),
+    };
     Effect::Connect {
         token: 7,
         address,

@@ -85,30 +85,30 @@ fn advice(damage: &ScrubDamage) -> &'static str {
 impl DataDirectory for Directory {
     fn disk(&self) -> Option<DiskStatus> {
         let space = self.store.space()?;
-        let mut disk = DiskStatus::default();
-        disk.free_bytes = space.free_bytes;
-        disk.watermark_bytes = space.watermark_bytes;
-        disk.reserve_bytes = space.reserve_bytes;
-        Some(disk)
+        Some(DiskStatus {
+            free_bytes: space.free_bytes,
+            watermark_bytes: space.watermark_bytes,
+            reserve_bytes: space.reserve_bytes,
+        })
     }
 
     fn compaction(&self) -> Option<CompactionStatus> {
         let done = self.store.compaction()?;
-        let mut status = CompactionStatus::default();
-        status.segments = done.segments;
-        status.emptied_bytes = done.emptied_bytes;
-        status.written_bytes = done.written_bytes;
-        status.read_errors = done.read_errors;
-        Some(status)
+        Some(CompactionStatus {
+            segments: done.segments,
+            emptied_bytes: done.emptied_bytes,
+            written_bytes: done.written_bytes,
+            read_errors: done.read_errors,
+        })
     }
 
     fn scrub(&self) -> Option<ScrubStatus> {
         let report = self.scrub.as_ref()?.report();
-        let mut scrub = ScrubStatus::default();
-        scrub.passes = report.passes;
-        scrub.read_bytes = report.bytes;
-        scrub.damaged_messages = report.damage.iter().map(|damage| damage.messages).sum();
-        Some(scrub)
+        Some(ScrubStatus {
+            passes: report.passes,
+            read_bytes: report.bytes,
+            damaged_messages: report.damage.iter().map(|damage| damage.messages).sum(),
+        })
     }
 
     fn alarm(&self) -> Option<Alarm> {

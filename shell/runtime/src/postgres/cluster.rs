@@ -186,9 +186,11 @@ fn endpoint(member: &MemberAddress, tls: bool) -> Option<HostPort> {
 /// Returns the address that this process announces, with a plain and a TLS port. The port of
 /// `cluster.advertise` replaces the one that other nodes dial.
 fn own_address(settings: &Effective, listeners: &Reachable) -> MemberAddress {
-    let mut address = MemberAddress::default();
-    address.port = network::advertise(None, &listeners.plain).map(|plain| plain.port);
-    address.tls_port = network::advertise(None, &listeners.tls).map(|tls| tls.port);
+    let mut address = MemberAddress {
+        port: network::advertise(None, &listeners.plain).map(|plain| plain.port),
+        tls_port: network::advertise(None, &listeners.tls).map(|tls| tls.port),
+        ..MemberAddress::default()
+    };
 
     if let Ok(Some(cluster)) = network::cluster(settings, listeners)
         && let Some(HostPort { host, port, .. }) = cluster.advertise

@@ -11,16 +11,18 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 
 fn serving(files: &Issued) -> ServerOptions {
-    let mut options = ServerOptions::default();
-    options.cert_file = files.cert.clone();
-    options.key_file = Some(files.key.clone());
-    options
+    ServerOptions {
+        cert_file: files.cert.clone(),
+        key_file: Some(files.key.clone()),
+        ..ServerOptions::default()
+    }
 }
 
 fn trusting(ca: &Path) -> ClientOptions {
-    let mut options = ClientOptions::default();
-    options.ca_file = Some(ca.into());
-    options
+    ClientOptions {
+        ca_file: Some(ca.into()),
+        ..ClientOptions::default()
+    }
 }
 
 /// Returns the client's and the server's session, or the first error of either.

@@ -32,9 +32,11 @@ fn may_have_borrowed(world: &mut World, host: usize, queue: &str, since_us: u64)
     if world.topology != Some(Topology::Cluster) || world.press.matching == Matching::None {
         return false;
     }
-    let mut filter = LaneFilter::default();
+    let filter = LaneFilter {
+        queue: Some(queue.to_owned()),
+        ..LaneFilter::default()
+    };
     let elapsed_ms = (world.now_us - since_us).div_ceil(1_000);
-    filter.queue = Some(queue.to_owned());
 
     // There is no reply within the turn if mail between shards is slow.
     let Some(reply) = world.ask(host, 0, Command::Network(NetworkCommand::LaneList(filter))) else {

@@ -222,9 +222,11 @@ pub(super) fn begin_replay(world: &mut World, host: usize) {
     let name = queues[retention.draw.below(queues.len())].clone();
     let target = format!("replayed-{}", retention.replays.len());
 
-    let mut request = Box::<ReplayRequest>::default();
-    request.outcomes = vec!["acknowledged".into()];
-    request.to = Some(target.clone());
+    let request = Box::new(ReplayRequest {
+        outcomes: vec!["acknowledged".into()],
+        to: Some(target.clone()),
+        ..ReplayRequest::default()
+    });
 
     let replay = Replay {
         host,

@@ -13,13 +13,14 @@ const TURN_BYTES: usize = 256 << 10;
 
 /// Returns the connection properties that a listener for `protocol` passes to the broker.
 fn listener(protocol: Protocol) -> Security {
-    let mut security = Security::default();
-    security.protocol = match protocol {
-        Protocol::Amqp | Protocol::Amqp091 => packhorse_broker::Protocol::Amqp10,
-        Protocol::OpenWire { .. } | Protocol::Core => packhorse_broker::Protocol::OpenWire,
-        Protocol::Stomp => packhorse_broker::Protocol::Stomp,
-    };
-    security
+    Security {
+        protocol: match protocol {
+            Protocol::Amqp | Protocol::Amqp091 => packhorse_broker::Protocol::Amqp10,
+            Protocol::OpenWire { .. } | Protocol::Core => packhorse_broker::Protocol::OpenWire,
+            Protocol::Stomp => packhorse_broker::Protocol::Stomp,
+        },
+        ..Security::default()
+    }
 }
 
 /// Returns the input that announces a new stream to its broker.

@@ -109,8 +109,10 @@ impl Site {
         let dir = tempfile::tempdir().unwrap();
         let authority = Authority::new(&dir);
         let files = authority.server(&["localhost"]);
-        let mut client_options = ClientOptions::default();
-        client_options.ca_file = Some(authority.cert.clone());
+        let client_options = ClientOptions {
+            ca_file: Some(authority.cert.clone()),
+            ..ClientOptions::default()
+        };
 
         let mut command = serve(dir.path(), &[]);
         command

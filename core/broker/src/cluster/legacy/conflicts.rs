@@ -28,12 +28,12 @@ fn describe(old: &OldCatalog, kind: Kind, record: &Definition) -> CatalogConflic
         groups.entry(value).or_default().push(node_name(old, *node));
     }
 
-    let mut conflict = CatalogConflict::default();
-    conflict.kind = kind.name();
-    conflict.name = record.name.clone();
-    conflict.nodes = groups.into_values().collect();
-    conflict.hazard = hazard(kind, record);
-    conflict
+    CatalogConflict {
+        kind: kind.name(),
+        name: record.name.clone(),
+        nodes: groups.into_values().collect(),
+        hazard: hazard(kind, record),
+    }
 }
 
 /// Compares all pairs of versions, because an operator may choose any of them for all nodes.

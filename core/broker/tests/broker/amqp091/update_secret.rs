@@ -8,16 +8,20 @@ use packhorse_access::{Group, Policy, Provider};
 /// Admits tokens, whose groups `a` and `b` have all rights on the queue of their name.
 pub(crate) fn set_up(world: &mut World) {
     let groups = ["a", "b"].map(|name| {
-        let mut group = Group::default();
-        group.name = name.into();
+        let group = Group {
+            name: name.into(),
+            ..Group::default()
+        };
         let rights = "all".parse().unwrap();
         group.grants.grant(name.parse().unwrap(), rights).unwrap();
         group
     });
 
-    let mut policy = Policy::default();
-    policy.providers = vec![Provider::Oidc];
-    policy.groups = groups.into();
+    let policy = Policy {
+        providers: vec![Provider::Oidc],
+        groups: groups.into(),
+        ..Policy::default()
+    };
     world.set_access(Some(users(&[("root", "admin")])), policy);
 }
 

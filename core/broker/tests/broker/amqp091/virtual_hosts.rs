@@ -13,8 +13,12 @@ use packhorse_broker::{Command, Reply, RoutingCommand, RoutingReply, VirtualHost
 use packhorse_model::{REROUTING_QUEUE, SCHEDULER_QUEUE};
 
 pub(crate) fn put_host(name: &str, limit: Option<u32>) -> Command {
-    let mut host = VirtualHost::default();
-    (host.name, host.max_connections, host.max_queues) = (name.into(), limit, limit);
+    let host = VirtualHost {
+        name: name.into(),
+        max_connections: limit,
+        max_queues: limit,
+        ..VirtualHost::default()
+    };
     Command::Routing(RoutingCommand::HostPut(host))
 }
 
@@ -250,9 +254,11 @@ fn forwarding_rules_end_with_their_host() {
 fn a_declaration_without_a_type_gets_the_default_of_its_host() {
     each(|world| {
         let routing = |command| Command::Routing(command);
-        let mut host = VirtualHost::default();
-        host.name = "a".into();
-        host.default_queue_type = Some("quorum".into());
+        let host = VirtualHost {
+            name: "a".into(),
+            default_queue_type: Some("quorum".into()),
+            ..VirtualHost::default()
+        };
         world.ask(routing(RoutingCommand::HostPut(host.clone())));
         world.restart();
 
@@ -262,8 +268,10 @@ fn a_declaration_without_a_type_gets_the_default_of_its_host() {
         };
         assert_eq!(hosts[1], host);
 
-        let mut declaration = packhorse_broker::QueueDeclaration::default();
-        declaration.durable = true;
+        let declaration = packhorse_broker::QueueDeclaration {
+            durable: true,
+            ..packhorse_broker::QueueDeclaration::default()
+        };
         world.ask(routing(RoutingCommand::QueueDeclare(
             "vhost:a.http".into(),
             declaration,

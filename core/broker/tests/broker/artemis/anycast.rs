@@ -21,10 +21,12 @@ const fn on<'a>(address: &'a str, name: &'a str) -> QueueSpec<'a> {
 }
 
 fn put_rule(name: &str, from: &str, to: &str) -> Command {
-    let mut rule = ForwardingRule::default();
-    rule.name = name.into();
-    rule.from = from.into();
-    rule.to = vec![to.into()];
+    let rule = ForwardingRule {
+        name: name.into(),
+        from: from.into(),
+        to: vec![to.into()],
+        ..ForwardingRule::default()
+    };
     Command::Routing(RoutingCommand::RulePut(rule))
 }
 

@@ -213,8 +213,10 @@ fn a_queue_that_has_a_prefix_in_its_name_stays_reachable() {
 }
 
 fn use_artemis_addresses(world: &mut World) {
-    let mut options = packhorse_broker::Options::default();
-    options.artemis_addresses = true;
+    let options = packhorse_broker::Options {
+        artemis_addresses: true,
+        ..packhorse_broker::Options::default()
+    };
     world.set_options(&options);
 }
 

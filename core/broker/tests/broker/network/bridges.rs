@@ -433,9 +433,11 @@ fn pages_list_every_lane_once() {
         mesh.bridge(A, B, |bridge| bridge.direction = BridgeDirection::Both);
         (0..24).for_each(|n| mesh[n % 2].fill(&format!("q{}", n / 2), 0..1));
 
-        let mut filter = LaneFilter::default();
+        let mut filter = LaneFilter {
+            limit: Some(5),
+            ..LaneFilter::default()
+        };
         let mut listed = Vec::new();
-        filter.limit = Some(5);
         for page in 0..5 {
             let Ok(NetworkReply::Lanes { lanes, more }) =
                 mesh.ask(A, NetworkCommand::LaneList(filter.clone()))

@@ -9,11 +9,12 @@ use packhorse_broker::{Command, HoldRequest, NetworkCommand, NetworkReply, Reply
 const LEASE_MS: u32 = 10_000;
 
 fn command(id: u64, queue: Option<&str>, step: HoldStep) -> Command {
-    let mut request = Box::<HoldRequest>::default();
-    request.id = id;
-    request.queue = queue.map(String::from);
-    request.step = step;
-    request.lease_ms = LEASE_MS;
+    let request = Box::new(HoldRequest {
+        id,
+        queue: queue.map(String::from),
+        step,
+        lease_ms: LEASE_MS,
+    });
     Command::Network(NetworkCommand::Hold(request))
 }
 

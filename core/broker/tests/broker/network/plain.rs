@@ -150,8 +150,10 @@ fn a_bridge_creates_no_queue_in_the_default_host_for_that_of_a_virtual_host() {
 #[test]
 fn a_bridge_creates_no_queue_for_a_qualified_name() {
     meshes(2, |mesh| {
-        let mut options = packhorse_broker::Options::default();
-        options.artemis_addresses = true;
+        let options = packhorse_broker::Options {
+            artemis_addresses: true,
+            ..packhorse_broker::Options::default()
+        };
         mesh[A].set_options(&options);
 
         mesh.bridge(A, B, |bridge| {

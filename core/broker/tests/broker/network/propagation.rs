@@ -69,9 +69,12 @@ fn amqp_stomp_and_the_management_api_wait_for_the_other_node() {
                 );
                 assert_waits_for_b(mesh, TOPIC, |mesh| !c.exchange(&mut mesh[A], "").is_empty());
             } else {
-                let mut definition = SubscriptionDefinition::default();
-                (definition.topic, definition.name) = ("t".into(), Some("s".into()));
-                definition.client_id = Some("a".into());
+                let definition = SubscriptionDefinition {
+                    topic: "t".into(),
+                    name: Some("s".into()),
+                    client_id: Some("a".into()),
+                    ..SubscriptionDefinition::default()
+                };
                 let id = mesh[A].command(
                     0,
                     Command::Topics(TopicCommand::SubscriptionPut(definition)),

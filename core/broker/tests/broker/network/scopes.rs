@@ -152,8 +152,10 @@ fn a_forced_deletion_counts_the_reachable_nodes_and_reaches_the_others_later() {
 
 /// Returns a deletion of `q` that is forced only on one node.
 fn deletion_for(node: usize) -> Command {
-    let mut limits = RemovalLimits::default();
-    limits.node = Some(address(node).host);
+    let limits = RemovalLimits {
+        node: Some(address(node).host),
+        ..RemovalLimits::default()
+    };
 
     let deletion = Command::QueueDelete {
         name: "q".into(),
@@ -221,8 +223,10 @@ fn a_purge_leaves_the_messages_beyond_its_limit() {
         let Reply::Messages(MessageReply::Slice(slice)) = mesh.execute(A, scan) else {
             panic!("the scan has failed");
         };
-        let mut limits = RemovalLimits::default();
-        limits.keeps_from = Some(slice.end);
+        let limits = RemovalLimits {
+            keeps_from: Some(slice.end),
+            ..RemovalLimits::default()
+        };
         mesh[A].fill("q", 5..8);
 
         let purge = Command::QueuePurge {

@@ -15,8 +15,10 @@ fn a_duplicate_client_id_is_reported_in_the_package_of_the_client() {
         ("6.0.1", true, "jakarta"),
     ] {
         each(|world| {
-            let mut options = Options::default();
-            options.javax_exceptions = javax_exceptions;
+            let options = Options {
+                javax_exceptions,
+                ..Options::default()
+            };
             world.set_options(&options);
             Jms::connect(world, "holder");
 

@@ -257,8 +257,10 @@ fn advisories_report_the_queues_and_topics_that_a_user_may_see() {
 #[test]
 fn a_populated_user_id_replaces_that_of_a_forwarded_message() {
     each(|world| {
-        let mut options = packhorse_broker::Options::default();
-        options.populates_user_id = true;
+        let options = packhorse_broker::Options {
+            populates_user_id: true,
+            ..packhorse_broker::Options::default()
+        };
         world.set_options(&options);
         world.set_users(users(&[("ann", "")]));
         let mut ann = connect(world, "c", "ann");

@@ -20,8 +20,10 @@ fn declare(world: &mut World) -> Rabbit {
 }
 
 fn scan() -> Command {
-    let mut scan = Scan::default();
-    scan.content_bytes = 9;
+    let scan = Scan {
+        content_bytes: 9,
+        ..Scan::default()
+    };
     Command::Messages {
         queue: "q".into(),
         command: MessageCommand::Scan(scan),

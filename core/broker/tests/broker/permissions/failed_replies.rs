@@ -74,8 +74,10 @@ fn no_pattern_role_or_default_permission_allows_reading_them() {
         for queue in [DEAD, EXPIRED] {
             assert_eq!(world.queue(queue).counters.depth, 1);
 
-            let mut scan = Scan::default();
-            scan.content_bytes = 9;
+            let scan = Scan {
+                content_bytes: 9,
+                ..Scan::default()
+            };
             let commands = [
                 Command::Messages {
                     queue: queue.into(),

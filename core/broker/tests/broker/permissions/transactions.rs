@@ -77,16 +77,20 @@ fn a_local_transaction_needs_the_right_on_a_source_without_a_queue() {
 }
 
 fn grant_to_group(world: &mut World, queue: &str) {
-    let mut group = Group::default();
-    group.name = "a".into();
+    let group = Group {
+        name: "a".into(),
+        ..Group::default()
+    };
     group
         .grants
         .grant(queue.parse().unwrap(), "send".parse().unwrap())
         .unwrap();
 
-    let mut policy = Policy::default();
-    policy.providers = vec![Provider::Oidc];
-    policy.groups = vec![group];
+    let policy = Policy {
+        providers: vec![Provider::Oidc],
+        groups: vec![group],
+        ..Policy::default()
+    };
     world.set_access(Some(users(&[("root", "admin")])), policy);
 }
 

@@ -72,8 +72,10 @@ fn an_existing_queue_keeps_dead_letters_only_while_a_policy_names_it() {
 #[test]
 fn only_the_target_of_an_existing_queue_may_exceed_the_limit_on_queues() {
     each(|world| {
-        let mut options = Options::default();
-        options.max_queues = 1;
+        let options = Options {
+            max_queues: 1,
+            ..Options::default()
+        };
         world.set_options(&options);
         set(world, "p # dead_letter=DLQ.{queue}");
 

@@ -11,8 +11,10 @@ use packhorse_sasl::scram::Verifier;
 fn a_line_feed_follows_each_frame_except_over_websocket() {
     each(|world| {
         for (websocket, end) in [(false, "\0\n"), (true, "\0")] {
-            let mut security = Security::default();
-            security.websocket = websocket;
+            let security = Security {
+                websocket,
+                ..Security::default()
+            };
             let c = world.stomp_socket(true, security);
             let queue = format!("destination:q-{websocket}");
 
@@ -128,8 +130,10 @@ fn an_escaped_client_id_means_the_same_client() {
 #[test]
 fn a_bare_name_can_mean_an_existing_topic() {
     each(|world| {
-        let mut options = packhorse_broker::Options::default();
-        options.stomp_bare_topics = true;
+        let options = packhorse_broker::Options {
+            stomp_bare_topics: true,
+            ..packhorse_broker::Options::default()
+        };
         world.set_options(&options);
 
         let [prefixed, bare, sender] = [(); 3].map(|()| world.stomp(""));

@@ -7,8 +7,10 @@ use packhorse_store::Capacity;
 
 /// The queue `full` takes two messages, and its allowance three more.
 fn limited(world: &mut World, on_full: OnFull) -> Stomp {
-    let mut options = Options::default();
-    options.overflow_bytes = 3 * 256;
+    let options = Options {
+        overflow_bytes: 3 * 256,
+        ..Options::default()
+    };
     world.set_options(&options);
     let limits = QueueLimits {
         max_messages: Some(2),

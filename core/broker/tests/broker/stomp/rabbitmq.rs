@@ -7,8 +7,10 @@ use crate::world::{World, each};
 const DURABLE: &str = "SUBSCRIBE id:0 durable:true auto-delete:false";
 
 fn map_topics(world: &mut World, is_mapped: bool) {
-    let mut options = packhorse_broker::Options::default();
-    options.stomp_rabbitmq_topics = is_mapped;
+    let options = packhorse_broker::Options {
+        stomp_rabbitmq_topics: is_mapped,
+        ..packhorse_broker::Options::default()
+    };
     world.set_options(&options);
 }
 

@@ -113,8 +113,10 @@ fn the_body_of_a_failed_send_is_skipped() {
 fn a_refused_creation_can_be_repeated() {
     each(|world| {
         let c = world.stomp("");
-        let mut options = Options::default();
-        options.max_queues = 1;
+        let options = Options {
+            max_queues: 1,
+            ..Options::default()
+        };
         world.set_options(&options);
         world.declare("first");
         let frames = "SUBSCRIBE id:0 destination:q; SEND destination:q reply-to:/temp-queue/r|x";

@@ -13,11 +13,13 @@ const FILTER: &str = "region='eu'";
 const SUBSCRIPTION: QueueSpec<'_> = QueueSpec::subscription("t", "app.s");
 
 fn definition() -> Command {
-    let mut definition = SubscriptionDefinition::default();
-    definition.topic = "t".into();
-    definition.client_id = Some("app".into());
-    definition.name = Some("s".into());
-    definition.selector = Some(FILTER.into());
+    let definition = SubscriptionDefinition {
+        topic: "t".into(),
+        client_id: Some("app".into()),
+        name: Some("s".into()),
+        selector: Some(FILTER.into()),
+        ..SubscriptionDefinition::default()
+    };
     Command::Topics(TopicCommand::SubscriptionPut(definition))
 }
 
@@ -303,12 +305,14 @@ fn a_node_with_a_consumer_learns_that_an_operator_has_taken_the_subscription_ove
 #[test]
 fn an_imported_division_keeps_its_fraction_and_its_original_text() {
     each(|world| {
-        let mut definition = SubscriptionDefinition::default();
-        definition.topic = "t".into();
-        definition.client_id = Some("app".into());
-        definition.name = Some("s".into());
-        definition.selector = Some("7* 1.0 /2>3".into());
-        definition.core_filter = Some("7/2>3".into());
+        let definition = SubscriptionDefinition {
+            topic: "t".into(),
+            client_id: Some("app".into()),
+            name: Some("s".into()),
+            selector: Some("7* 1.0 /2>3".into()),
+            core_filter: Some("7/2>3".into()),
+            ..SubscriptionDefinition::default()
+        };
         world.ask(Command::Topics(TopicCommand::SubscriptionPut(definition)));
 
         let mut bean = deploy(world, SUBSCRIPTION.filter("7/2>3"));

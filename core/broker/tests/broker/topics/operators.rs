@@ -21,9 +21,12 @@ fn run(world: &mut World, user: Option<&str>, command: TopicCommand) -> &'static
 }
 
 fn put(topic: &str, selector: &str) -> TopicCommand {
-    let mut definition = SubscriptionDefinition::default();
-    (definition.topic, definition.name, definition.selector) =
-        (topic.into(), Some("s".into()), Some(selector.into()));
+    let definition = SubscriptionDefinition {
+        topic: topic.into(),
+        name: Some("s".into()),
+        selector: Some(selector.into()),
+        ..SubscriptionDefinition::default()
+    };
     TopicCommand::SubscriptionPut(definition)
 }
 
@@ -31,8 +34,11 @@ fn put(topic: &str, selector: &str) -> TopicCommand {
 fn the_queue_of_a_subscription_is_found_as_soon_as_its_creation_is_answered() {
     four_shards(|world| {
         for topic in ["a", "b", "c", "d", "e.*", "f.*", "g.*", "h.*"] {
-            let mut definition = SubscriptionDefinition::default();
-            (definition.topic, definition.name) = (topic.into(), Some(format!("s{}", &topic[..1])));
+            let definition = SubscriptionDefinition {
+                topic: topic.into(),
+                name: Some(format!("s{}", &topic[..1])),
+                ..SubscriptionDefinition::default()
+            };
             let reply =
                 world.ask_ahead_of_mail(Command::Topics(TopicCommand::SubscriptionPut(definition)));
             let Reply::Topics(TopicReply::Subscription(report, true)) = reply else {

@@ -6,8 +6,10 @@ use packhorse_broker::{Options, Shard};
 
 impl World {
     pub(crate) fn allow_moves(&mut self, per_queue: u32) {
-        let mut options = Options::default();
-        options.moved_connections_per_queue = per_queue;
+        let options = Options {
+            moved_connections_per_queue: per_queue,
+            ..Options::default()
+        };
         self.set_options(&options);
     }
 

@@ -75,8 +75,10 @@ impl World {
     /// Returns a new pipe to a loopback listener for `protocol`.
     pub(crate) fn pipe_for(&mut self, protocol: Protocol) -> usize {
         let shard = self.next_shard();
-        let mut security = Security::default();
-        security.protocol = protocol;
+        let security = Security {
+            protocol,
+            ..Security::default()
+        };
         let pipe = self.pipe(shard, true);
         let Some(Feed::Accepted(id, endpoint)) = self.feeds[shard].pop_back() else {
             unreachable!("just added")

@@ -49,18 +49,18 @@ impl Dispute {
 
     /// Lists the unresolved conflicts, each with its `hazard` to this side.
     fn list(&self, cx: &Context, hazard: fn(&Conflict) -> &Option<Hazard>) -> Vec<CatalogConflict> {
-        let describe = |conflict: &Conflict| {
-            let mut listed = CatalogConflict::default();
-            listed.kind = conflict.key.kind.name();
-            listed.name = conflict.key.name.clone();
-            listed.nodes = vec![
+        let describe = |conflict: &Conflict| CatalogConflict {
+            kind: conflict.key.kind.name(),
+            name: conflict.key.name.clone(),
+            nodes: vec![
                 vec![cx.config.broker_name.clone()],
                 self.others.values().cloned().collect(),
-            ];
-            if conflict.is_resolvable {
-                listed.hazard.clone_from(hazard(conflict));
-            }
-            listed
+            ],
+            hazard: if conflict.is_resolvable {
+                hazard(conflict).clone()
+            } else {
+                None
+            },
         };
         self.unresolved().map(describe).collect()
     }

@@ -187,10 +187,12 @@ impl Cursors {
             .map_err(|why| why.to_string())?;
 
         let from = self.next_link(cx);
-        let mut options = Box::<ConsumerOptions>::default();
-        options.selector = selector.map(Into::into);
-        options.sees_moving = true;
-        options.skips_acquired = skips_acquired;
+        let options = Box::new(ConsumerOptions {
+            selector: selector.map(Into::into),
+            sees_moving: true,
+            skips_acquired,
+            ..ConsumerOptions::default()
+        });
         let subscription = Subscription {
             pre_settled: false,
             browses: true,

@@ -202,10 +202,12 @@ pub(super) async fn read(
     source: &RetentionReport,
     sequence: Sequence,
 ) -> Result<Option<RetainedReport>, Problem> {
-    let mut range = RetainedRange::default();
-    range.from = sequence;
-    range.limit = Some(1);
-    range.content_bytes = PREFIX_BYTES;
+    let range = RetainedRange {
+        from: sequence,
+        limit: Some(1),
+        content_bytes: PREFIX_BYTES,
+        ..RetainedRange::default()
+    };
 
     let mut slice = ask(queue, RetainedCommand::Scan(source.id, range)).await?;
     Ok(slice

@@ -145,23 +145,26 @@ fn parse(request: &ApiRequest, body: Body) -> Result<Order, Problem> {
     };
     let selection = conditions.parse()?;
 
-    let mut replay = Box::<ReplayRequest>::default();
-    replay.since_ms = selection.range.since_ms.map(i64::cast_unsigned);
-    replay.until_ms = selection.range.until_ms.map(i64::cast_unsigned);
-    replay.outcomes = selection.outcomes.iter().copied().map(Into::into).collect();
-    replay.selector = arguments.selector;
-    replay.to = arguments.to;
-    replay.is_from_deleted = arguments.deleted == Some(true);
-    replay.is_dry_run = arguments.dry_run == Some(true);
-    replay.is_repeated = arguments.again == Some(true);
-    if let Some(text) = arguments.removal {
-        let unknown = |_| {
+    let removal = match arguments.removal {
+        Some(text) => Some(text.parse().map_err(|_| {
             invalid(format!(
                 "removal {text:?}: must be one that `packhorse queue restorable` lists"
             ))
-        };
-        replay.removal = Some(text.parse().map_err(unknown)?);
-    }
+        })?),
+        None => None,
+    };
+    let replay = Box::new(ReplayRequest {
+        since_ms: selection.range.since_ms.map(i64::cast_unsigned),
+        until_ms: selection.range.until_ms.map(i64::cast_unsigned),
+        selector: arguments.selector,
+        outcomes: selection.outcomes.iter().copied().map(Into::into).collect(),
+        to: arguments.to,
+        is_dry_run: arguments.dry_run == Some(true),
+        removal,
+        is_from_deleted: arguments.deleted == Some(true),
+        sequences: Vec::new(),
+        is_repeated: arguments.again == Some(true),
+    });
 
     Ok(Order {
         replay,

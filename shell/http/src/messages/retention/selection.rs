@@ -91,9 +91,11 @@ impl RetainedConditions {
             }
         };
 
-        let mut range = RetainedRange::default();
-        range.since_ms = resolve("since", &self.since)?;
-        range.until_ms = resolve("until", &self.until)?;
+        let range = RetainedRange {
+            since_ms: resolve("since", &self.since)?,
+            until_ms: resolve("until", &self.until)?,
+            ..RetainedRange::default()
+        };
 
         for (name, end_ms) in [("until", range.until_ms), ("now", Some(now_ms))] {
             if let Some((since_ms, end_ms)) = range.since_ms.zip(end_ms)

@@ -98,8 +98,10 @@ impl Search<'_> {
             let wanted = Vec::from_iter(of_source.map(|position| position.sequence));
 
             // The scan has no period, because a message outside of it is not missing.
-            let mut range = RetainedRange::default();
-            range.content_bytes = self.selection.range.content_bytes;
+            let mut range = RetainedRange {
+                content_bytes: self.selection.range.content_bytes,
+                ..RetainedRange::default()
+            };
             let mut rest = &wanted[..];
             while let Some(first) = rest.first() {
                 range.from = range.from.max(*first);
@@ -207,9 +209,11 @@ impl Search<'_> {
 
         let sequences = self.sequences();
         for source in sources {
-            let mut range = RetainedRange::default();
-            range.since_ms = Some(since_ms - CLOCK_MARGIN_MS);
-            range.until_ms = Some(until_ms + CLOCK_MARGIN_MS);
+            let mut range = RetainedRange {
+                since_ms: Some(since_ms - CLOCK_MARGIN_MS),
+                until_ms: Some(until_ms + CLOCK_MARGIN_MS),
+                ..RetainedRange::default()
+            };
             loop {
                 let (messages, next) = self.read(source, &range).await?;
                 for retained in &messages {

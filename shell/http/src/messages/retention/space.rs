@@ -80,8 +80,8 @@ impl RetentionUsage {
         for queue in &mut survey.queues {
             if let Some(reports) = by_name.get(queue.name.as_str()) {
                 let space = sum(reports.iter().copied());
-                queue.figures.retained = space.retained;
-                queue.figures.retained_bytes = space.retained_bytes;
+                queue.statistics.retained = space.retained;
+                queue.statistics.retained_bytes = space.retained_bytes;
             }
         }
     }

@@ -149,9 +149,11 @@ impl Search<'_> {
             name: queue.name.clone(),
             ..self.handle.clone()
         };
-        let mut scan = Scan::default();
-        scan.states = MessageState::ALL.into();
-        scan.content_bytes = PREFIX_BYTES;
+        let mut scan = Scan {
+            states: MessageState::ALL.into(),
+            content_bytes: PREFIX_BYTES,
+            ..Scan::default()
+        };
 
         while scan.from < scan.below && self.may_continue(queue.id, deadline) {
             let mut messages = handle.advance(&mut scan).await?.messages;

@@ -67,10 +67,12 @@ impl Operator {
                 by: None,
             },
             Change::Subscribe(name) => {
-                let mut definition = SubscriptionDefinition::default();
-                definition.name = Some(name.clone());
-                definition.topic = name;
-                definition.shared = true;
+                let definition = SubscriptionDefinition {
+                    name: Some(name.clone()),
+                    topic: name,
+                    shared: true,
+                    ..SubscriptionDefinition::default()
+                };
                 Command::Topics(TopicCommand::SubscriptionPut(definition))
             }
             Change::Unsubscribe(name) => {

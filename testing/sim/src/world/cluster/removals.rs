@@ -231,8 +231,10 @@ impl Removals {
                     by: None,
                 };
                 if let Scope::Node(node) = &removal.scope {
-                    let mut limits = RemovalLimits::default();
-                    limits.node = Some(node.clone());
+                    let limits = RemovalLimits {
+                        node: Some(node.clone()),
+                        ..RemovalLimits::default()
+                    };
 
                     command = Command::ByOperator {
                         command: Box::new(command),

@@ -199,8 +199,10 @@ fn read_list(
     queue: RetentionReport,
     may_expire: bool,
 ) -> Result<List, String> {
-    let mut range = RetainedRange::default();
-    range.content_bytes = CONTENT_BYTES;
+    let mut range = RetainedRange {
+        content_bytes: CONTENT_BYTES,
+        ..RetainedRange::default()
+    };
 
     let mut messages = Vec::new();
     loop {

@@ -66,10 +66,12 @@ fn parameters_and_the_metadata_of_hosts_keep_their_stored_bytes() {
         \0\0\0\x01\0\0\0\x02eu";
 
     each(|world| {
-        let mut host = VirtualHost::default();
-        host.name = "/".into();
-        host.max_queues = Some(7);
-        host.default_queue_type = Some("quorum".into());
+        let mut host = VirtualHost {
+            name: "/".into(),
+            max_queues: Some(7),
+            default_queue_type: Some("quorum".into()),
+            ..VirtualHost::default()
+        };
         host.metadata.description = "d".into();
         host.metadata.tags = vec!["eu".into()];
         let parameter = GlobalParameter {

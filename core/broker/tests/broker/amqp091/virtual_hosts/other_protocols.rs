@@ -427,8 +427,10 @@ fn an_amqp10_consumer_gets_the_deaths_as_annotations() {
 fn undeliverable_here_rejects_in_a_host_or_with_the_setting() {
     for (host, setting, dead) in [("a", false, "1/0"), ("/", true, "1/0"), ("/", false, "0/0")] {
         each(|world| {
-            let mut options = packhorse_broker::Options::default();
-            options.amqp_rabbitmq_outcomes = setting;
+            let options = packhorse_broker::Options {
+                amqp_rabbitmq_outcomes: setting,
+                ..packhorse_broker::Options::default()
+            };
             world.set_options(&options);
             set_up(world);
             let mut rabbit = Rabbit::enter(world, "root", host, "");
