@@ -21,7 +21,6 @@ mod users;
 
 pub use access::{Access, MONITORING_TAG, Permit, Resource};
 pub use external::{ExternalUser, Group, Identity, Provider};
-#[doc(hidden)]
 pub use ldap_names::is_same_group;
 pub use login::{Attempt, Channel, Policy, Proof, Verdict};
 pub use packhorse_regex::{Regex, RegexError};

@@ -71,7 +71,6 @@ impl Error {
 }
 
 /// Checks that each frame in `input` keeps its value when it is encoded and decoded again.
-#[doc(hidden)]
 pub fn fuzz(mut input: &[u8]) {
     while let Ok(Some((channel, frame))) = Frame::decode(&mut input, MIN_FRAME_BYTES) {
         let mut encoded = Vec::new();

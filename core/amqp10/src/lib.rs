@@ -20,7 +20,6 @@ extern crate std;
 
 pub mod codec;
 pub mod engine;
-#[doc(hidden)]
 pub mod fuzz;
 mod limits;
 pub mod message;

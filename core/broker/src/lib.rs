@@ -22,7 +22,6 @@ mod node;
 mod replay;
 mod shard;
 
-#[doc(hidden)]
 pub use admin::not_found as queue_not_found;
 pub use node::Node;
 pub use packhorse_access::Verdict;
@@ -76,7 +75,6 @@ pub use packhorse_engine::command::{
 };
 pub use packhorse_engine::command::{TraceQuery, TraceReply, UnroutableReport};
 pub use packhorse_engine::config::{Config, ConfigError, RABBITMQ_VERSION, TransactionConfig};
-#[doc(hidden)]
 pub use packhorse_engine::coordinator;
 pub use packhorse_engine::delivery_marker::DeliveryMarker;
 pub use packhorse_engine::greeting::{GREETING_BYTES, Greeting};
@@ -89,12 +87,9 @@ pub use packhorse_engine::options::{
     Bridge, BridgeDirection, BridgeMode, BridgeProtocol, Cluster, DialTls, FailoverServer,
     HostPort, LaneOptions, NetworkOptions, ReplicaSetOptions, RestoreOptions, Secret, Window,
 };
-#[doc(hidden)]
 pub use packhorse_engine::queues::check_retention_formats;
 pub use packhorse_engine::shared::SharedDefinitions;
-#[doc(hidden)]
 pub use packhorse_engine::topology::arguments::{OMISSION_WARNING, OMITTED_ARGUMENTS};
-#[doc(hidden)]
 pub use packhorse_engine::topology::check_new_name;
 pub use packhorse_model::{OnFull, QueueLimits};
 pub use packhorse_queue::entry::State as MessageState;
@@ -102,13 +97,10 @@ pub use packhorse_queue::{
     DiscardReason, Discards, Histogram, IdBounds, Latency, Limit, MatchingStats, Overflow, Pace,
 };
 pub use packhorse_selector::Selector;
-#[doc(hidden)]
 pub use packhorse_session::cluster::fuzz_xa_starts;
-#[doc(hidden)]
 pub use packhorse_session::services::scheduled_message;
 pub use packhorse_txn::state::State as TxState;
 pub use packhorse_txn::{Audit, OperatorAction, Part, Stats, View};
-#[doc(hidden)]
 pub use replay::fuzz as fuzz_replay;
 pub use shard::{ConnectionMove, RecoveryProgress, Shard};
 

@@ -30,7 +30,6 @@ impl DeliveryMarker {
     }
 
     /// Runs an injected fault as if it were a part of the latest delivery.
-    #[doc(hidden)]
     pub fn as_part_of_latest(&self, fault: impl FnOnce()) {
         self.enter(self.latest_queue());
         fault();
@@ -38,14 +37,14 @@ impl DeliveryMarker {
     }
 
     #[inline]
-    #[doc(hidden)]
+    /// Marks the start of a delivery from `queue`.
     pub fn enter(&self, queue: QueueId) {
         self.0.latest_queue.store(queue.0, Relaxed);
         self.0.is_active.store(true, Relaxed);
     }
 
     #[inline]
-    #[doc(hidden)]
+    /// Marks the end of the delivery.
     pub fn leave(&self) {
         self.0.is_active.store(false, Relaxed);
     }

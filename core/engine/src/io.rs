@@ -137,7 +137,7 @@ pub enum Input<'a> {
 /// What a shard sends to another. Opaque to the shell: it moves these between shards, in order per
 /// pair.
 #[derive(Debug)]
-pub struct Mail(#[doc(hidden)] pub Body);
+pub struct Mail(pub Body);
 
 impl Mail {
     /// Returns mail for every shard of a node that drops all its clients. Their requests stop
@@ -182,7 +182,7 @@ impl Mail {
 /// A login attempt to be checked off the shard's thread.
 #[derive(Debug)]
 pub struct LoginCheck {
-    #[doc(hidden)]
+    /// The connection that is logging in.
     pub connection: ConnectionId,
     /// The attempt, which is dropped when its connection ends.
     pub attempt: Weak<Attempt>,

@@ -122,7 +122,6 @@ impl<'a> Frame<'a> {
 
 /// Fuzz target: every frame that decodes must survive a round trip, and must not panic either end
 /// of a lane.
-#[doc(hidden)]
 pub fn fuzz(mut stream: &[u8]) {
     let mut source = crate::Source::recover(1, 1, 0..9);
     source.attach(&mut Vec::new());

@@ -115,7 +115,6 @@ impl Eq for Selector {}
 
 /// Checks that any input is either refused at a position inside it, or evaluates in agreement with
 /// its equality.
-#[doc(hidden)]
 pub fn fuzz(data: &[u8]) {
     /// A message in which every field has the same value.
     struct Uniform<'a>(Value<'a>);

@@ -20,7 +20,6 @@ mod tests;
 mod transport;
 mod voters;
 
-#[doc(hidden)]
 pub use fuzzing::fuzz;
 
 use packhorse_catalog::log::{LogEvent, LogRequest};

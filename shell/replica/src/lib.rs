@@ -50,7 +50,6 @@ mod voters;
 pub use change::Key;
 pub use conversion::{Recovered, recover};
 pub use end::End;
-#[doc(hidden)]
 pub use fuzzing::fuzz;
 pub use member::{Member, Options, Servers};
 pub use members::{ClientAddress, MemberAddress, Members};

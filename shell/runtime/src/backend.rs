@@ -45,7 +45,6 @@ pub trait Backend: Send + 'static {
     }
 
     /// Returns this process's place in a replica set, once it is connected.
-    #[doc(hidden)]
     fn membership(&self) -> Option<Arc<Membership>> {
         None
     }

@@ -166,7 +166,6 @@ impl Database {
     }
 
     /// Fuzz target: no URL, service file or password file may cause a panic.
-    #[doc(hidden)]
     pub fn fuzz(input: &[u8]) {
         let text = String::from_utf8_lossy(input);
         if let Ok(settings) = Settings::parse(&format!("postgres://{text}"), &|_| None) {

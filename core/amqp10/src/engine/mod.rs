@@ -72,7 +72,6 @@ mod deliveries;
 mod emit;
 mod event;
 mod frame;
-#[doc(hidden)]
 pub mod fuzz;
 mod input;
 mod link;

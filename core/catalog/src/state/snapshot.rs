@@ -83,7 +83,6 @@ impl State {
 
 /// Fuzz target: reads the input as a snapshot, and as proposals that each follow their length.
 /// Every resulting state must survive a round trip, which also rebuilds its indexes.
-#[doc(hidden)]
 pub fn fuzz(mut input: &[u8]) {
     let check = |state: &State| assert_eq!(State::decode(&state.encode()).as_ref(), Ok(state));
     if let Ok(state) = State::decode(input) {

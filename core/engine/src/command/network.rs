@@ -226,12 +226,10 @@ pub struct Stall {
 
 impl Stall {
     /// The prefix of `text` when the reason comes from the peer.
-    #[doc(hidden)]
     pub const BY_PEER: &str = "closed by the peer: ";
 
     /// Codes with which one broker refuses another's connection, as opposed to a failure of the
     /// network.
-    #[doc(hidden)]
     pub const REFUSALS: [&str; 13] = [
         "other-log",
         "node-outdated",
@@ -248,7 +246,7 @@ impl Stall {
         "limit",
     ];
 
-    #[doc(hidden)]
+    /// Creates a stall with a stable code and an explanation.
     pub fn new(code: &'static str, text: impl Into<String>) -> Stall {
         Stall {
             code,
@@ -258,7 +256,6 @@ impl Stall {
 
     /// Converts the reason that a peer has given for closing a session. An unknown code becomes
     /// `connection-lost`.
-    #[doc(hidden)]
     pub fn by_peer(code: &str, text: &str) -> Stall {
         let code = Stall::REFUSALS
             .into_iter()
@@ -270,7 +267,7 @@ impl Stall {
         )
     }
 
-    #[doc(hidden)]
+    /// The stall of a connection that a newer one has replaced.
     pub fn superseded() -> Stall {
         Stall::new(
             "closing",
@@ -279,7 +276,6 @@ impl Stall {
     }
 
     /// Returns the reason for refusing a peer that has this broker's own id.
-    #[doc(hidden)]
     pub fn same_broker(is_same_process: bool) -> Stall {
         if is_same_process {
             return Stall::new(
@@ -293,7 +289,7 @@ impl Stall {
         Stall::new("duplicate-broker", text)
     }
 
-    #[doc(hidden)]
+    /// Returns whether the code is one of [`Stall::REFUSALS`].
     pub fn is_refusal(&self) -> bool {
         Stall::REFUSALS.contains(&self.code)
     }

@@ -159,7 +159,7 @@ wire_struct! {
 }
 
 impl Restoration {
-    #[doc(hidden)]
+    /// Reads the restoration from a message's overlay, if it has one.
     pub fn of(overlay: &Overlay) -> Option<Restoration> {
         Restoration::decode(Mark::Restored.read_overlay(overlay)?).ok()
     }

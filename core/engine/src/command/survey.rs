@@ -42,7 +42,6 @@ impl SurveyQuery {
     }
 
     /// Sorts items by rank and name, and keeps the first `limit`.
-    #[doc(hidden)]
     pub fn keep_first<T>(&self, items: &mut Vec<T>, key: impl Fn(&T) -> (Rank, &str)) {
         let compare = |a: &T, b: &T| {
             let (rank_a, name_a) = key(a);
@@ -111,7 +110,7 @@ const DEAD_LETTERS: u8 = 2;
 const BLOCKED: u8 = 3;
 
 impl QueueOrder {
-    #[doc(hidden)]
+    /// Returns the value by which this order sorts a queue.
     pub fn rank(self, queue: &QueueStatistics) -> Rank {
         let counters = &queue.counters;
         match self {
@@ -202,7 +201,7 @@ impl QueueStatistics {
         }
     }
 
-    #[doc(hidden)]
+    /// Adds another queue's counts, and keeps the greater ages.
     pub fn add(&mut self, other: &QueueStatistics) {
         self.counters.add(&other.counters);
         self.transferred_total += other.transferred_total;

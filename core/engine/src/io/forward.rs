@@ -38,11 +38,10 @@ pub enum TxnOwner {
 /// A request that the owner runs as [`crate::command::NetworkCommand::Forwarded`].
 #[derive(Debug)]
 pub struct ForwardedRequest {
-    #[doc(hidden)]
+    /// Where the answer goes.
     pub to: ReplyTo,
     /// Another node has failed to answer, and may hold the branch unprepared. The database shows no
     /// unprepared branches, so finding no owner there does not prove that the branch is unknown.
-    #[doc(hidden)]
     pub may_be_unprepared: bool,
     /// The node that must run the request.
     pub owner: TxnOwner,
@@ -72,9 +71,9 @@ impl ForwardedRequest {
 /// A request for the other nodes' branches, to complete one page of an XA `recover` reply.
 #[derive(Debug)]
 pub struct BranchScan {
-    #[doc(hidden)]
+    /// Where the answer goes.
     pub to: ReplyTo,
-    #[doc(hidden)]
+    /// This node's part of the page.
     pub local: Page,
     /// Only greater xids are wanted.
     pub after: Option<Xid>,

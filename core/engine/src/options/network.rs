@@ -37,7 +37,7 @@ impl Secret {
         Secret(text.into())
     }
 
-    #[doc(hidden)]
+    /// Returns the secret as plain text.
     pub fn expose(&self) -> &str {
         &self.0
     }
@@ -433,9 +433,9 @@ impl Protocol {
 /// listeners that match its own use of TLS.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FailoverServer {
-    #[doc(hidden)]
+    /// The listener's address.
     pub address: HostPort,
-    #[doc(hidden)]
+    /// Whether the listener uses TLS.
     pub tls: bool,
     /// A listener for AMQP also serves Core.
     pub protocol: Protocol,

@@ -19,14 +19,13 @@ pub struct Unprefixed<'a> {
 }
 
 impl AddressPrefixes {
-    #[doc(hidden)]
+    /// Returns whether no prefix is configured.
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.anycast.is_empty() && self.multicast.is_empty()
     }
 
     /// Removes the longest prefix that `address` begins with. Returns `None` if there is none.
-    #[doc(hidden)]
     pub fn strip<'a>(&self, address: &'a str) -> Option<Unprefixed<'a>> {
         let of_queues = self.anycast.iter().map(|prefix| (prefix, false));
         let of_topics = self.multicast.iter().map(|prefix| (prefix, true));

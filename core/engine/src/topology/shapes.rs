@@ -90,7 +90,7 @@ impl HostMetadata {
 }
 
 impl VirtualHost {
-    #[doc(hidden)]
+    /// Describes the virtual host with this prefix.
     pub fn of(topology: &Topology, prefix: &str, limits: HostLimits) -> VirtualHost {
         let is_quorum = topology.hosts().defaults_to_quorum(prefix);
         VirtualHost {
@@ -102,7 +102,7 @@ impl VirtualHost {
         }
     }
 
-    #[doc(hidden)]
+    /// Returns whether the default queue type is `quorum`. Fails if the type is not supported.
     pub fn defaults_to_quorum(&self) -> Result<bool, String> {
         match self.default_queue_type.as_deref() {
             None | Some("classic") => Ok(false),
@@ -131,7 +131,7 @@ impl VirtualHost {
 }
 
 impl ExchangeDefinition {
-    #[doc(hidden)]
+    /// Describes a stored exchange.
     pub fn of(name: &str, exchange: &Exchange) -> ExchangeDefinition {
         let Exchange {
             kind,
@@ -180,7 +180,7 @@ impl ExchangeDefinition {
         Ok(ExchangeDefinition::of(name, &exchange))
     }
 
-    #[doc(hidden)]
+    /// Checks the definition and converts it to its stored form.
     pub fn stored(&self) -> Result<Exchange, String> {
         let ExchangeDefinition {
             kind,
@@ -231,7 +231,7 @@ impl ExchangeDefinition {
 }
 
 impl BindingDefinition {
-    #[doc(hidden)]
+    /// Describes a stored binding.
     pub fn of(binding: &ExchangeBinding) -> BindingDefinition {
         let ExchangeBinding {
             source,
@@ -250,7 +250,7 @@ impl BindingDefinition {
         }
     }
 
-    #[doc(hidden)]
+    /// Checks the definition and converts it to its stored form.
     pub fn stored(&self) -> Result<ExchangeBinding, String> {
         let BindingDefinition {
             source,
@@ -271,7 +271,7 @@ impl BindingDefinition {
 }
 
 impl QueueDeclaration {
-    #[doc(hidden)]
+    /// Describes a stored declaration.
     pub fn of(queue: &DeclaredQueue) -> QueueDeclaration {
         // Arguments are stored as text, so their types must be restored. A dead-letter exchange or
         // routing key stays text even if it looks like a number.
@@ -296,7 +296,6 @@ impl QueueDeclaration {
     }
 
     /// Makes this a quorum queue, if it can be one and names no type.
-    #[doc(hidden)]
     pub fn default_to_quorum(&mut self) {
         let has_type = self.arguments.contains_key("x-queue-type")
             || self.arguments.contains_key("queue-type");
@@ -306,7 +305,7 @@ impl QueueDeclaration {
         }
     }
 
-    #[doc(hidden)]
+    /// Checks the declaration, and returns its stored form and the settings that it implies.
     pub fn stored(&self, name: &QueueName) -> Result<(DeclaredQueue, PolicyPatch), String> {
         // Arguments without the prefix `x-` come from a RabbitMQ policy. Add the prefix, so that
         // they are parsed like the queue's own arguments, which override them.

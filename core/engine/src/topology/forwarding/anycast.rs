@@ -20,7 +20,6 @@ pub(super) fn named_queue<'a>(from: &Address, to: &'a [String]) -> Option<&'a st
 
 impl ForwardingRule {
     /// Returns the rule that puts `queue` on `address`.
-    #[doc(hidden)]
     pub fn anycast(address: &str, queue: &str, selector: Option<String>) -> ForwardingRule {
         ForwardingRule {
             name: queue.into(),

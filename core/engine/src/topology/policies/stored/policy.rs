@@ -128,14 +128,12 @@ impl PolicyDefinition {
     }
 
     /// Decodes the catalog's record with the name `key`.
-    #[doc(hidden)]
     pub fn decode(key: &str, value: &[u8]) -> Option<PolicyDefinition> {
         Some(StoredPolicy::decode(key, value)?.definition())
     }
 
     /// Returns whether the policy in a record could remove the waiting messages of one of these
     /// destinations.
-    #[doc(hidden)]
     pub fn endangers<'a>(
         key: &str,
         value: &[u8],
