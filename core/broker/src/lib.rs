@@ -10,9 +10,9 @@
 //! - [`Config`] and [`Options`] hold the settings.
 //! - A [`Command`] is an operator's request, and gets one [`Reply`].
 //!
-//! The layers below the shard are internal crates, whose stable types this one re-exports. Start
-//! reading at [`Shard::handle`] and [`Shard::end_turn`]. The crate's `README.md` lists the layers,
-//! and the functions on each path through them.
+//! The layers below the shard are crates of their own, and this one re-exports what the shell needs
+//! of them. Start reading at [`Shard::handle`] and [`Shard::end_turn`]. The crate's `README.md`
+//! lists the layers, and the functions on each path through them.
 
 mod admin;
 mod cluster;
@@ -26,67 +26,13 @@ pub use admin::not_found as queue_not_found;
 pub use node::Node;
 pub use packhorse_access::Verdict;
 pub use packhorse_catalog::log::{LogEvent, LogRequest};
-pub use packhorse_engine::command::{
-    Alarm, By, Command, Counters, ListPage, QUEUES_IN_DOUBT, QueueInDoubt, QueuePatch, QueueReport,
-    Refusal, RefusalKind, Reply, ShardReport, TxAct, TxContents, TxLost, TxMessage, TxPage, TxPart,
-    TxReport, TxStatistics,
-};
-pub use packhorse_engine::command::{
-    AppliedPolicies, PolicyCommand, PolicyDefinition, PolicyId, PolicyReply,
-};
-pub use packhorse_engine::command::{
-    Argument, Arguments, BindingDefinition, ExchangeDefinition, ForwardingRule, GlobalParameter,
-    HostMetadata, ImportPlan, QueueDeclaration, RoutingCommand, RoutingReply, VirtualHost,
-};
-pub use packhorse_engine::command::{
-    Blocked, ClientCommand, ClientFilter, ClientId, ClientKind, ClientReport, ConnectionReport,
-    LinkReport,
-};
-pub use packhorse_engine::command::{
-    BridgeReport, ClusterReport, HoldRequest, HoldStep, LaneFilter, LaneReport, LinkState,
-    NetworkCommand, NetworkReply, PeerReport, Stall, Traffic,
-};
-pub use packhorse_engine::command::{CatalogConflict, CatalogReport, Hazard, LogMember, LogReport};
-pub use packhorse_engine::command::{
-    Cause, ConsumerReport, Diagnosis, Holder, MessageCommand, MessageReply, MessageReport,
-    NewMessage, Rates, Removal, RemovalLimits, RoutedLetter, Scan, Slice,
-};
-pub use packhorse_engine::command::{
-    MAX_MANAGEMENT_BYTES, ManagementCommand, ManagementReply, NoResponse,
-};
-pub use packhorse_engine::command::{
-    MessageVolume, PreviewSlice, ProposedChange, QueuePreview, SettingPreview, SettingSource,
-    SourcedValue,
-};
-pub use packhorse_engine::command::{
-    QueueFilter, QueueOrder, QueueStatistics, Survey, SurveyQuery, SurveyedQueue,
-};
-pub use packhorse_engine::command::{
-    ReplayCommand, ReplayReply, ReplayReport, ReplayRequest, ReplayState, Restorable, Restoration,
-};
-pub use packhorse_engine::command::{
-    RetainedCommand, RetainedRange, RetainedReply, RetainedReport, RetainedSlice, RetentionReport,
-};
-pub use packhorse_engine::command::{SettingsCommand, SettingsReport};
-pub use packhorse_engine::command::{Span, SpanEvent, Spans, TraceParent};
-pub use packhorse_engine::command::{StoredUsers, UserCommand};
-pub use packhorse_engine::command::{
-    SubscriptionDefinition, SubscriptionReport, TopicCommand, TopicReply, TopicReport, TopicTotals,
-};
-pub use packhorse_engine::command::{TraceQuery, TraceReply, UnroutableReport};
-pub use packhorse_engine::config::{Config, ConfigError, RABBITMQ_VERSION, TransactionConfig};
+pub use packhorse_engine::command::*;
+pub use packhorse_engine::config::*;
 pub use packhorse_engine::coordinator;
 pub use packhorse_engine::delivery_marker::DeliveryMarker;
-pub use packhorse_engine::greeting::{GREETING_BYTES, Greeting};
-pub use packhorse_engine::io::{
-    BranchScan, Effect, Endpoint, Forward, ForwardedRequest, Input, Level, LoginCheck, Lost, Mail,
-    Protocol, Security, TxnOwner,
-};
-pub use packhorse_engine::options::{AddressPrefixes, Options};
-pub use packhorse_engine::options::{
-    Bridge, BridgeDirection, BridgeMode, BridgeProtocol, Cluster, DialTls, FailoverServer,
-    HostPort, LaneOptions, NetworkOptions, ReplicaSetOptions, RestoreOptions, Secret, Window,
-};
+pub use packhorse_engine::greeting::*;
+pub use packhorse_engine::io::*;
+pub use packhorse_engine::options::*;
 pub use packhorse_engine::queues::check_retention_formats;
 pub use packhorse_engine::shared::SharedDefinitions;
 pub use packhorse_engine::topology::arguments::{OMISSION_WARNING, OMITTED_ARGUMENTS};
@@ -103,7 +49,3 @@ pub use packhorse_txn::state::State as TxState;
 pub use packhorse_txn::{Audit, OperatorAction, Part, Stats, View};
 pub use replay::fuzz as fuzz_replay;
 pub use shard::{ConnectionMove, RecoveryProgress, Shard};
-
-// The names that earlier releases have for renamed types.
-pub use packhorse_engine::command::{QueueStatistics as QueueFigures, TxStatistics as TxFigures};
-pub use packhorse_txn::OperatorAction as Act;

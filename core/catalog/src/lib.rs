@@ -1,8 +1,6 @@
 //! The definitions and claims that the nodes of a cluster share, as a state machine over an ordered
 //! log.
 //!
-//! This crate is internal to Packhorse and offers no stable interface.
-//!
 //! - A [`Command`] changes records atomically if its conditions hold.
 //! - The [`State`] applies commands in log order, with the same result on every node.
 //! - A [`Catalog`] is one node's stored copy of the state. Each [`Kind`] of record has a *service*

@@ -19,48 +19,25 @@ mod trace;
 mod transactions;
 mod users;
 
-pub use catalog::{CatalogConflict, CatalogReport, Hazard, LogMember, LogReport};
-pub use clients::{
-    Blocked, ClientCommand, ClientFilter, ClientId, ClientKind, ClientReport, ConnectionReport,
-    LinkReport,
-};
-pub use management::{MAX_MANAGEMENT_BYTES, ManagementCommand, ManagementReply, NoResponse};
-pub use messages::{
-    Cause, ConsumerReport, Diagnosis, Holder, MessageCommand, MessageReply, MessageReport, Rates,
-    Removal, RemovalLimits, RoutedLetter, Scan, Slice,
-};
-pub use network::{
-    BridgeReport, ClusterReport, HoldRequest, HoldStep, LaneFilter, LaneReport, LinkState,
-    NetworkCommand, NetworkReply, PeerReport, Stall, Traffic,
-};
+pub use catalog::*;
+pub use clients::*;
+pub use management::*;
+pub use messages::*;
+pub use network::*;
 pub use packhorse_content::{NewMessage, TraceParent};
-pub use parameters::GlobalParameter;
-pub use policies::{AppliedPolicies, PolicyCommand, PolicyDefinition, PolicyId, PolicyReply};
-pub use preview::{
-    MessageVolume, PreviewSlice, ProposedChange, QueuePreview, SettingPreview, SettingSource,
-    SourcedValue,
-};
-pub use replay::{
-    ReplayCommand, ReplayReply, ReplayReport, ReplayRequest, ReplayState, Restorable, Restoration,
-};
-pub use retained::{
-    RetainedCommand, RetainedRange, RetainedReply, RetainedReport, RetainedSlice, RetentionReport,
-};
-pub use routing::{
-    Argument, Arguments, BindingDefinition, ExchangeDefinition, ForwardingRule, HostMetadata,
-    ImportPlan, QueueDeclaration, RoutingCommand, RoutingReply, VirtualHost,
-};
-pub use settings::{SettingsCommand, SettingsReport};
-pub use spans::{Span, SpanEvent, Spans};
-pub use survey::{QueueFilter, QueueOrder, QueueStatistics, Survey, SurveyQuery, SurveyedQueue};
-pub use topics::{
-    SubscriptionDefinition, SubscriptionReport, TopicCommand, TopicReply, TopicReport, TopicTotals,
-};
-pub use trace::{TraceQuery, TraceReply, UnroutableReport};
-pub use transactions::{
-    By, TxAct, TxContents, TxLost, TxMessage, TxPage, TxPart, TxReport, TxStatistics,
-};
-pub use users::{StoredUsers, UserCommand};
+pub use parameters::*;
+pub use policies::*;
+pub use preview::*;
+pub use replay::*;
+pub use retained::*;
+pub use routing::*;
+pub use settings::*;
+pub use spans::*;
+pub use survey::*;
+pub use topics::*;
+pub use trace::*;
+pub use transactions::*;
+pub use users::*;
 
 use packhorse_access::Principal;
 use packhorse_model::{AddressRule, QueueId, QueueLimits, QueueSettings, TxnId, Xid, sort_by};

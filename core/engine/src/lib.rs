@@ -1,7 +1,5 @@
 //! A shard's queues, topology, storage and transactions, and the mail between shards.
 //!
-//! This crate is internal to Packhorse and offers no stable interface.
-//!
 //! - [`queues::QueueSet`] owns the queues, [`topology::Topology`] their names and routes, and
 //!   [`transactions::Transactions`] the transactions.
 //! - Every call borrows a [`context::Context`], which has the time, the turn's batch and the

@@ -1,7 +1,5 @@
 //! Front ends, which translate between a protocol and the session layer.
 //!
-//! This crate is internal to Packhorse and offers no stable interface.
-//!
 //! Each protocol's module has a `Connection`, which implements
 //! [`packhorse_session::frontend::Frontend`]. [`StoreOutbox`] publishes the rows of a database
 //! table, and has no socket.

@@ -1,7 +1,5 @@
 //! Bridges and clusters: the peers of a broker, and the lanes that move messages to them.
 //!
-//! This crate is internal to Packhorse and offers no stable interface.
-//!
 //! - [`peers::Peers`], on shard 0, dials other brokers and decides who may connect.
 //! - [`lanes::Lanes`], on every shard, runs the protocol of `packhorse-lane` for that shard's
 //!   queues.

@@ -1,7 +1,5 @@
 //! What a connection needs whatever its protocol: sessions, links and the services behind them.
 //!
-//! This crate is internal to Packhorse and offers no stable interface.
-//!
 //! - A protocol implements [`frontend::Frontend`], and stores a [`session::Session`] per
 //!   connection.
 //! - Each link is a [`links::Producer`] or a [`session::Pump`], and reaches the queues through
