@@ -49,10 +49,10 @@ impl<S: Store> Node<S> {
             "one handle per shard"
         );
 
-        while !shards[0].recover_step(now).done {}
+        while !shards[0].recover_step(now, None).done {}
         let shared = shards[0].snapshot_shared();
         for shard in &mut shards[1..] {
-            while !shard.recover_step_with(now, || shared.clone()).done {}
+            while !shard.recover_step(now, Some(&|| shared.clone())).done {}
         }
 
         let waiting = (0..shards.len() * shards.len())

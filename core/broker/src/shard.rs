@@ -205,44 +205,34 @@ impl<S: Store> Shard<S> {
     }
 
     /// Recovers the next page of the store's content.
-    pub fn recover_step(&mut self, now: Now) -> RecoveryProgress {
-        let page = self.read_recovery_page();
-        self.restore_page(page, now)
-    }
-
-    /// As [`Shard::recover_step`], but saves a shard other than shard 0 from building its own copy
-    /// of the definitions. `shared` must return shard 0's [`Shard::snapshot_shared`]. It is called in
-    /// only one step, after the messages were read, so that all shards can read theirs in parallel.
-    pub fn recover_step_with(
+    ///
+    /// Without `shared`, the shard builds its own copy of the definitions, as shard 0 must. For the
+    /// other shards, `shared` returns shard 0's [`Shard::snapshot_shared`]. It is called in only one
+    /// step, after the messages were read, so that all shards can read theirs in parallel.
+    pub fn recover_step(
         &mut self,
         now: Now,
-        shared: impl FnOnce() -> SharedDefinitions,
+        shared: Option<&dyn Fn() -> SharedDefinitions>,
     ) -> RecoveryProgress {
-        assert_ne!(self.id(), REGISTRY, "shard 0 recovers all definitions");
-
-        let page = self.read_recovery_page();
-        let has_definitions = page.iter().any(|item| matches!(item, Recovered::Meta(_)));
-        if (has_definitions || self.recovery.done) && !self.owners.topology.follows_registry() {
-            self.owners.topology.adopt_shared(&shared());
-        }
-        self.restore_page(page, now)
-    }
-
-    fn read_recovery_page(&mut self) -> Vec<Recovered> {
         let mut page = Vec::new();
         self.recovery.done = !self.store.recover(RECOVER_PAGE, &mut page);
-        page
-    }
 
-    fn restore_page(&mut self, page: Vec<Recovered>, now: Now) -> RecoveryProgress {
+        if let Some(shared) = shared {
+            assert_ne!(self.id(), REGISTRY, "shard 0 recovers all definitions");
+            let has_definitions = page.iter().any(|item| matches!(item, Recovered::Meta(_)));
+            if (has_definitions || self.recovery.done) && !self.owners.topology.follows_registry() {
+                self.owners.topology.adopt_shared(&shared());
+            }
+        }
+
         self.owners.cx.now = now;
         self.recovery
             .restore(&mut self.owners, &mut self.connections, page);
         self.recovery
     }
 
-    /// Returns the definitions that shard 0 has recovered. All other shards must then use
-    /// [`Shard::recover_step_with`].
+    /// Returns the definitions that shard 0 has recovered. All other shards must then pass them
+    /// to [`Shard::recover_step`].
     pub fn snapshot_shared(&mut self) -> SharedDefinitions {
         self.owners.topology.snapshot_shared()
     }

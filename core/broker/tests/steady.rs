@@ -362,7 +362,7 @@ impl World {
             wall_ms: 1_800_000_000_000,
         };
         let mut shard = Shard::new(Arc::new(config), ONE, Seed::fixed(7), Journal::new());
-        while !shard.recover_step(now).done {}
+        while !shard.recover_step(now, None).done {}
 
         let mut message = Vec::new();
         write_header(&mut message, Some(true), None, None, None, None);

@@ -247,9 +247,9 @@ fn read_store(
     loop {
         let now = clock::now(origin);
         let progress = if shard.id() == ShardId(0) {
-            shard.recover_step(now)
+            shard.recover_step(now, None)
         } else {
-            shard.recover_step_with(now, || shared.wait().clone())
+            shard.recover_step(now, Some(&|| shared.wait().clone()))
         };
 
         // A table that grows into freed pages would keep its unused capacity resident.

@@ -47,7 +47,7 @@ impl SteppedShard {
             memory.handle(ShardId(0)),
         );
 
-        while !shard.recover_step(Now::default()).done {}
+        while !shard.recover_step(Now::default(), None).done {}
 
         (
             Broker {

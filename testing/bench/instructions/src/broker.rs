@@ -239,7 +239,7 @@ impl World {
             now: START,
         };
         let mut shard = Shard::new(Arc::new(Config::default()), SHARD, Seed::fixed(7), journal);
-        while !shard.recover_step(START).done {}
+        while !shard.recover_step(START, None).done {}
         let mut message = Vec::new();
         Draft {
             durable: Some(true),

@@ -69,7 +69,7 @@ impl Rig {
                 Seed::fixed(3),
                 memory.handle(ShardId(index)),
             );
-            while !shard.recover_step(now).done {}
+            while !shard.recover_step(now, None).done {}
             shard
         });
         Rig {

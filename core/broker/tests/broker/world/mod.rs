@@ -326,11 +326,11 @@ impl World {
                 }
 
                 if index == 0 {
-                    while !shard.recover_step(now).done {}
+                    while !shard.recover_step(now, None).done {}
                     shared = Some(shard.snapshot_shared());
                 } else {
                     let definitions = || shared.clone().unwrap();
-                    while !shard.recover_step_with(now, definitions).done {}
+                    while !shard.recover_step(now, Some(&definitions)).done {}
                 }
                 shard
             });
