@@ -56,6 +56,7 @@ impl State {
                         }
                     }
                 }
+                Notice::Done(..) => {}
                 Notice::Ready(link) => {
                     let of_link = (link, 0)..=(link, u64::MAX);
                     let waiters = self.waiters.extract_if(of_link, |_, _| true);

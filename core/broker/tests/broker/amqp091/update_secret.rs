@@ -8,7 +8,7 @@ use packhorse_access::{Group, Policy, Provider};
 /// Admits tokens, whose groups `a` and `b` have all rights on the queue of their name.
 pub(crate) fn set_up(world: &mut World) {
     let groups = ["a", "b"].map(|name| {
-        let group = Group {
+        let mut group = Group {
             name: name.into(),
             ..Group::default()
         };

@@ -77,7 +77,7 @@ fn a_local_transaction_needs_the_right_on_a_source_without_a_queue() {
 }
 
 fn grant_to_group(world: &mut World, queue: &str) {
-    let group = Group {
+    let mut group = Group {
         name: "a".into(),
         ..Group::default()
     };
