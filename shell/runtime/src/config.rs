@@ -224,20 +224,19 @@ pub(crate) fn broker_options(effective: &Effective) -> Options {
         overflow_bytes: effective.number("limits.overflow_bytes"),
         javax_exceptions: effective.flag("openwire.javax_exceptions"),
         populates_user_id: effective.flag("auth.populate_user_id"),
+        classic_cron: effective.flag("queues.classic_cron"),
+        stomp_rabbitmq_topics: effective.flag("stomp.rabbitmq_topics"),
+        stomp_bare_topics: effective.flag("stomp.bare_topics"),
+        is_unoptimized: crate::IS_UNOPTIMIZED,
+        amqp_rabbitmq_outcomes: effective.flag("amqp.rabbitmq_outcomes"),
+        artemis_addresses: effective.flag("queues.artemis_addresses"),
+        tracing: crate::monitoring::is_tracing(effective),
+        moved_connections_per_queue: effective.number("broker.moved_connections_per_queue") as u32,
+        max_queues: effective.number("limits.max_queues") as u32,
         ..Options::default()
     };
     options.prefixes.anycast = effective.list("queues.anycast_prefixes").to_vec();
     options.prefixes.multicast = effective.list("queues.multicast_prefixes").to_vec();
-    options.classic_cron = effective.flag("queues.classic_cron");
-    options.stomp_rabbitmq_topics = effective.flag("stomp.rabbitmq_topics");
-    options.stomp_bare_topics = effective.flag("stomp.bare_topics");
-    options.is_unoptimized = crate::IS_UNOPTIMIZED;
-    options.amqp_rabbitmq_outcomes = effective.flag("amqp.rabbitmq_outcomes");
-    options.artemis_addresses = effective.flag("queues.artemis_addresses");
-    options.tracing = crate::monitoring::is_tracing(effective);
-    options.moved_connections_per_queue =
-        effective.number("broker.moved_connections_per_queue") as u32;
-    options.max_queues = effective.number("limits.max_queues") as u32;
     options.expiry_queue =
         addresses::target(effective.text("queues.expiry")).unwrap_or(options.expiry_queue);
     options.discard_expired = effective.flag("queues.discard_expired");

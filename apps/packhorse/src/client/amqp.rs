@@ -108,18 +108,18 @@ pub(crate) fn container_id(purpose: &str) -> String {
 }
 
 pub(crate) fn credentials(amqp: &Amqp, endpoint: &Endpoint) -> Credentials {
-    let mut credentials = Credentials {
-        certificate: endpoint.tls && amqp.tls.cert.is_some(),
+    let certificate = endpoint.tls && amqp.tls.cert.is_some();
+    Credentials {
+        certificate,
+        // With a certificate, a user name without a password does not ask for a password login.
+        password: amqp
+            .login
+            .resolve(endpoint)
+            .filter(|(_, password)| !(certificate && password.is_empty())),
+        // Many other brokers offer nothing else. SCRAM is preferred wherever it is offered.
+        allow_plain: true,
         ..Credentials::default()
-    };
-    // With a certificate, a user name without a password does not ask for a password login.
-    credentials.password = amqp
-        .login
-        .resolve(endpoint)
-        .filter(|(_, password)| !(credentials.certificate && password.is_empty()));
-    // Many other brokers offer nothing else. SCRAM is preferred wherever it is offered.
-    credentials.allow_plain = true;
-    credentials
+    }
 }
 
 /// Returns options that fetch only what is asked for, and take any message, however large or
