@@ -352,19 +352,28 @@ pub use suspects::{
     cleared_marks_flag_nothing, one_that_has_passed_keeps_its_count,
     starts_add_one_delivery_in_all,
 };
+pub use transactions::deleted::{
+    a_deleted_queue_takes_its_part_of_a_branch, a_part_in_a_deleted_queue_is_nothing,
+};
 pub use transactions::dropped::{
     a_crash_around_a_drop_leaves_one_state, files_of_what_never_will_be_go_at_once,
     what_went_ahead_is_dropped_in_one_queue,
 };
-pub use transactions::{
-    a_branch_without_parts_stays_in_doubt, a_commit_brings_back_what_was_returned,
-    a_commit_happens_in_all_queues, a_crash_between_any_two_records_leaves_one_state,
-    a_decision_commits_what_was_prepared, a_deleted_queue_takes_its_part_of_a_branch,
-    a_heuristic_outcome_stays_until_it_is_forgotten, a_large_part_is_whole_and_in_order,
-    a_part_in_a_deleted_queue_is_nothing, a_part_is_rolled_back_by_force,
-    a_prepared_branch_follows_its_queues_to_other_shards, a_prepared_branch_survives,
-    branches_are_apart, large_files_of_a_branch_stay_until_its_end,
-    marks_do_not_touch_what_is_held, operations_ahead_belong_to_their_commit,
-    operations_ahead_of_nothing_are_dropped_at_a_start, volatile_work_is_counted_and_lost,
+pub use transactions::heuristics::{
+    a_branch_without_parts_stays_in_doubt, a_heuristic_outcome_stays_until_it_is_forgotten,
+    a_part_is_rolled_back_by_force,
+};
+pub use transactions::large_files::large_files_of_a_branch_stay_until_its_end;
+pub use transactions::prepared::{
+    a_decision_commits_what_was_prepared, a_prepared_branch_follows_its_queues_to_other_shards,
+    a_prepared_branch_survives, branches_are_apart, marks_do_not_touch_what_is_held,
     what_is_held_keeps_its_overlay, what_was_removed_comes_back_under_its_number,
+};
+pub use transactions::recovery::{
+    a_crash_between_any_two_records_leaves_one_state, a_large_part_is_whole_and_in_order,
+    volatile_work_is_counted_and_lost,
+};
+pub use transactions::{
+    a_commit_brings_back_what_was_returned, a_commit_happens_in_all_queues,
+    operations_ahead_belong_to_their_commit, operations_ahead_of_nothing_are_dropped_at_a_start,
 };
