@@ -1,13 +1,14 @@
 //! Parses one line of a history, a flat JSON object of numbers, strings and booleans, into fields.
 //! Also builds events from the fields of either encoding.
 //!
-//! Strings are unescaped in place, so nothing is allocated per line. This module must not know
-//! about files or the order of events.
+//! `serde_json` parses into reused buffers, so a valid line allocates only if it has an escape.
+//! This module must not know about files or the order of events.
 
 use crate::encode::VERSION;
 use crate::event::{BrokerChange, Counters, Event, Header, MessageId, XaVerb};
 use crate::words::Key;
-use std::ops::Range;
+use serde::de::{self, DeserializeSeed, Deserializer, MapAccess, Visitor};
+use std::fmt;
 
 /// Maximum number of fields in an object. The largest event has 11.
 const FIELDS: usize = 24;
@@ -51,32 +52,43 @@ impl Name {
 #[derive(Debug, Default)]
 pub(crate) struct Fields {
     fields: Vec<Field>,
+    /// Collects the names and strings of a JSON line, and is then swapped with that line.
+    unescaped: Vec<u8>,
 }
 
 impl Fields {
-    /// Parses a line into fields, unescaping its strings in place.
-    pub(crate) fn scan(&mut self, line: &mut [u8]) -> Result<(), String> {
+    /// Parses a line into fields, and replaces the line by its unescaped names and strings.
+    pub(crate) fn scan(&mut self, line: &mut Vec<u8>) -> Result<(), String> {
         self.fields.clear();
-        let mut scanner = Scanner { line, at: 0 };
-        scanner.expect(b'{')?;
-        if scanner.peek() == Some(b'}') {
-            scanner.at += 1;
-            return scanner.end();
+        self.unescaped.clear();
+        let result = self.parse(line);
+        std::mem::swap(line, &mut self.unescaped);
+        result
+    }
+
+    fn parse(&mut self, line: &[u8]) -> Result<(), String> {
+        let indent = line.len() - line.trim_ascii_start().len();
+        if line.get(indent) != Some(&b'{') {
+            return Err(format!(
+                "not an event: `{{` expected at byte {}",
+                indent + 1
+            ));
         }
-        loop {
-            let Range { start, end } = scanner.text()?;
-            scanner.expect(b':')?;
-            let value = scanner.value()?;
-            self.add(Field {
-                key: Name::At(start, end),
-                value,
-            })?;
-            match scanner.next() {
-                Some(b',') => {}
-                Some(b'}') => return scanner.end(),
-                _ => return Err(scanner.expected("`,` or `}`")),
-            }
-        }
+
+        let line = std::str::from_utf8(line).map_err(|error| {
+            format!(
+                "not an event: not UTF-8 at byte {}",
+                error.valid_up_to() + 1
+            )
+        })?;
+
+        let mut parser = serde_json::Deserializer::from_str(line);
+        parser
+            .deserialize_map(ObjectVisitor(self))
+            .map_err(|error| describe(&error))?;
+        parser
+            .end()
+            .map_err(|error| format!("something follows the object, from byte {}", error.column()))
     }
 
     /// Removes all fields.
@@ -551,158 +563,93 @@ fn missing(key: &str) -> String {
     format!("field `{key}` is missing")
 }
 
-struct Scanner<'l> {
-    line: &'l mut [u8],
-    at: usize,
+/// Describes a parse error without the line number of `serde_json`, which is always 1 and would
+/// contradict the line number in the file.
+fn describe(error: &serde_json::Error) -> String {
+    let text = error.to_string();
+    let position = format!(" at line {} column {}", error.line(), error.column());
+    let what = text.strip_suffix(&position).unwrap_or(&text);
+    format!("not an event: {what} at byte {}", error.column())
 }
 
-impl Scanner<'_> {
-    fn peek(&mut self) -> Option<u8> {
-        while let Some(b' ' | b'\t' | b'\r') = self.line.get(self.at) {
-            self.at += 1;
-        }
-        self.line.get(self.at).copied()
+/// Adds the members of an object to the fields, in order. A repeated name is added again, so that
+/// [`FieldReader::nothing_left`] rejects it.
+struct ObjectVisitor<'f>(&'f mut Fields);
+
+impl<'de> Visitor<'de> for ObjectVisitor<'_> {
+    type Value = ();
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("an object")
     }
 
-    fn next(&mut self) -> Option<u8> {
-        let byte = self.peek()?;
-        self.at += 1;
-        Some(byte)
+    fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<(), A::Error> {
+        let ObjectVisitor(fields) = self;
+        // JSON names are always strings, so only the end of the object ends this loop.
+        while let Some(Value::Text(from, to)) =
+            object.next_key_seed(ValueVisitor(&mut fields.unescaped))?
+        {
+            let key = Name::At(from, to);
+            let value = object.next_value_seed(ValueVisitor(&mut fields.unescaped))?;
+            fields
+                .add(Field { key, value })
+                .map_err(de::Error::custom)?;
+        }
+        Ok(())
+    }
+}
+
+/// Reads an integer, a boolean or a string. A string is appended to the buffer.
+struct ValueVisitor<'b>(&'b mut Vec<u8>);
+
+impl<'de> DeserializeSeed<'de> for ValueVisitor<'_> {
+    type Value = Value;
+
+    fn deserialize<D: Deserializer<'de>>(self, parser: D) -> Result<Value, D::Error> {
+        parser.deserialize_any(self)
+    }
+}
+
+impl Visitor<'_> for ValueVisitor<'_> {
+    type Value = Value;
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("a number, a string, true or false")
     }
 
-    fn expect(&mut self, wanted: u8) -> Result<(), String> {
-        match self.next() {
-            Some(byte) if byte == wanted => Ok(()),
-            _ => Err(self.expected(&format!("`{}`", char::from(wanted)))),
-        }
+    fn visit_bool<E: de::Error>(self, flag: bool) -> Result<Value, E> {
+        Ok(Value::Flag(flag))
     }
 
-    fn end(&mut self) -> Result<(), String> {
-        match self.peek() {
-            None => Ok(()),
-            Some(_) => Err(format!(
-                "something follows the object, from byte {}",
-                self.at + 1
-            )),
-        }
-    }
-
-    fn expected(&self, what: &str) -> String {
-        format!("not an event: {what} expected at byte {}", self.at.max(1))
-    }
-
-    fn value(&mut self) -> Result<Value, String> {
-        match self.peek() {
-            Some(b'"') => self
-                .text()
-                .map(|Range { start, end }| Value::Text(start, end)),
-            Some(b'-' | b'0'..=b'9') => self.number(),
-            Some(b't') => self.word(b"true", Value::Flag(true)),
-            Some(b'f') => self.word(b"false", Value::Flag(false)),
-            _ => Err(self.expected("a number, a string, true or false")),
-        }
-    }
-
-    fn word(&mut self, word: &[u8], value: Value) -> Result<Value, String> {
-        if !self.line[self.at..].starts_with(word) {
-            return Err(self.expected("true or false"));
-        }
-        self.at += word.len();
-        Ok(value)
-    }
-
-    fn number(&mut self) -> Result<Value, String> {
-        let negative = self.line[self.at] == b'-';
-        self.at += usize::from(negative);
-        let first = self.at;
-        let mut magnitude = 0u64;
-        while let Some(digit @ b'0'..=b'9') = self.line.get(self.at) {
-            magnitude = magnitude
-                .checked_mul(10)
-                .and_then(|number| number.checked_add(u64::from(digit - b'0')))
-                .ok_or("a number above 2^64 − 1")?;
-            self.at += 1;
-        }
-        if self.at == first || matches!(self.line.get(self.at), Some(b'.' | b'e' | b'E')) {
-            return Err(self.expected("a whole number"));
-        }
+    fn visit_u64<E: de::Error>(self, number: u64) -> Result<Value, E> {
         Ok(Value::Number {
-            negative,
-            magnitude,
+            negative: false,
+            magnitude: number,
         })
     }
 
-    /// Parses a string. Escapes are resolved in place, which never makes the string longer.
-    fn text(&mut self) -> Result<Range<u32>, String> {
-        self.expect(b'"')?;
-        let start = self.at;
-        let mut to = start;
-        loop {
-            let Some(&byte) = self.line.get(self.at) else {
-                return Err(self.expected("the end of a string"));
-            };
+    fn visit_i64<E: de::Error>(self, number: i64) -> Result<Value, E> {
+        Ok(Value::Number {
+            negative: number < 0,
+            magnitude: number.unsigned_abs(),
+        })
+    }
 
-            self.at += 1;
-            match byte {
-                b'"' => return Ok(start as u32..to as u32),
-                b'\\' => to = self.escape(to)?,
-                _ => {
-                    self.line[to] = byte;
-                    to += 1;
-                }
-            }
+    /// Always fails. `serde_json` also reports an integer that exceeds 64 bits as a float.
+    fn visit_f64<E: de::Error>(self, number: f64) -> Result<Value, E> {
+        if number >= u64::MAX as f64 {
+            Err(E::custom("a number above 2^64 − 1"))
+        } else if number <= i64::MIN as f64 {
+            Err(E::custom("a number below −2^63"))
+        } else {
+            Err(E::custom("a whole number expected"))
         }
     }
 
-    /// Decodes the escape after a backslash and writes its character at offset `to`. Returns the
-    /// offset after that character.
-    fn escape(&mut self, to: usize) -> Result<usize, String> {
-        let Some(&byte) = self.line.get(self.at) else {
-            return Err(self.expected("an escape"));
-        };
-
-        self.at += 1;
-        let character = match byte {
-            b'"' | b'\\' | b'/' => char::from(byte),
-            b'n' => '\n',
-            b't' => '\t',
-            b'r' => '\r',
-            b'b' => '\u{8}',
-            b'f' => '\u{c}',
-            b'u' => self.unicode()?,
-            _ => return Err(self.expected("an escape")),
-        };
-        Ok(to + character.encode_utf8(&mut self.line[to..]).len())
-    }
-
-    fn unicode(&mut self) -> Result<char, String> {
-        let high = self.hex4()?;
-        if !(0xd800..0xdc00).contains(&high) {
-            return char::from_u32(high).ok_or_else(|| self.expected("a character"));
-        }
-        if self.line.get(self.at..self.at + 2) != Some(b"\\u") {
-            return Err(self.expected("the second half of a surrogate pair"));
-        }
-
-        self.at += 2;
-        let low = self.hex4()?;
-        if !(0xdc00..0xe000).contains(&low) {
-            return Err(self.expected("the second half of a surrogate pair"));
-        }
-        char::from_u32(0x1_0000 + ((high - 0xd800) << 10) + (low - 0xdc00))
-            .ok_or_else(|| self.expected("a character"))
-    }
-
-    fn hex4(&mut self) -> Result<u32, String> {
-        let digits = self
-            .line
-            .get(self.at..self.at + 4)
-            .filter(|digits| digits.iter().all(u8::is_ascii_hexdigit));
-        let digits = digits.ok_or_else(|| self.expected("four hexadecimal digits"))?;
-        let code = digits.iter().fold(0, |code, digit| {
-            code * 16 + char::from(*digit).to_digit(16).unwrap_or(0)
-        });
-        self.at += 4;
-        Ok(code)
+    fn visit_str<E: de::Error>(self, text: &str) -> Result<Value, E> {
+        let ValueVisitor(buffer) = self;
+        let from = buffer.len() as u32;
+        buffer.extend_from_slice(text.as_bytes());
+        Ok(Value::Text(from, buffer.len() as u32))
     }
 }
