@@ -143,8 +143,10 @@ impl World {
 
     /// Widens the window of a paged world until the next restart.
     pub(crate) fn keep_resident(&mut self, entries: u64) {
-        let mut options = packhorse_broker::Options::default();
-        options.window = Some(packhorse_broker::Window::new(entries, 16));
+        let options = packhorse_broker::Options {
+            window: Some(packhorse_broker::Window::new(entries, 16)),
+            ..packhorse_broker::Options::default()
+        };
         self.set_options(&options);
     }
 
