@@ -411,7 +411,7 @@ impl Entries {
             .as_deref()
     }
 
-    /// Returns how the earlier deliveries of an entry ended, or the default if the entry is gone.
+    /// Returns how the earlier deliveries of an entry ended, with no attempts if it is gone.
     #[cold]
     pub fn past(&self, key: DeliveryKey) -> EarlierDeliveries {
         let slot = self.slot_at(key.level, key.sequence);

@@ -734,7 +734,7 @@ impl Queue {
         &self.entries.base
     }
 
-    /// As [`IndexedEntries::entries`](crate::IndexedEntries::entries), for changes.
+    /// As [`Queue::entries`], for changes.
     #[inline]
     pub fn entries_mut(&mut self) -> &mut Entries {
         &mut self.entries.base

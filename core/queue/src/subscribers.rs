@@ -48,7 +48,7 @@ impl Subscribers<'_> {
     }
 
     /// Sets the credit that a consumer will get as soon as its present credit is used. Call it
-    /// after [`Input::Credit`], which resets it.
+    /// after [`Input::Credit`](crate::Input::Credit), which resets it.
     #[inline]
     pub fn expect_credit(self, id: ConsumerId, further: u32) {
         if self.entries.consumers().len() > 0 {
@@ -74,8 +74,8 @@ impl Subscribers<'_> {
         self.entries.on_loaded(buffer, loaded, skip, turn, out);
     }
 
-    /// Continues after [`Contents::inspect`] has read the start of a large message. An unreadable
-    /// one is set aside.
+    /// Continues after [`Contents::inspect`](crate::Contents::inspect) has read the start of a large
+    /// message. An unreadable one is set aside.
     #[inline]
     pub fn on_prefix_loaded(
         self,

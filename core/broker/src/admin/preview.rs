@@ -121,7 +121,7 @@ impl Executor<'_> {
 
         QueuePreview {
             name: queue.name().to_string(),
-            overflow: queue.overflow_under(after),
+            overflow: queue.entries().overflow_under(after),
             discards_overflow: is_rerouted(after) && !revision.has_dead_letter_exchange,
             may_supersede,
             may_expire,

@@ -243,6 +243,7 @@ impl Executor<'_> {
             routed_letter: None,
             holder: self.holder(entry),
             due_in_ms: queue
+                .indexed()
                 .due_ms(entry.head.level(), entry.sequence)
                 .map(|due_ms| due_ms.saturating_sub(now_ms)),
             now_ms,

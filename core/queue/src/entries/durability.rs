@@ -103,7 +103,8 @@ impl Entries {
             .sum()
     }
 
-    /// Returns whether consumers wait for the end of an [`Input::ReserveCopy`].
+    /// Returns whether consumers wait for the end of an
+    /// [`Input::ReserveCopy`](crate::Input::ReserveCopy).
     pub fn awaits_copy(&self) -> bool {
         self.undecided_copies().messages > 0
     }

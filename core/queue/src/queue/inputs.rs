@@ -86,8 +86,6 @@ pub(super) fn apply(
         }
         Input::RelocateFailed { key } => queue.relocation_answers(turn, out).on_refused(key),
 
-        // Operators' commands.
-
         // Transactions.
         Input::StageEnqueue {
             txn,
