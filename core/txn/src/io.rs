@@ -131,7 +131,7 @@ pub enum Record<P> {
         /// The operations, by queue.
         parts: Vec<(QueueId, P)>,
         /// The operation counts and sizes, by queue.
-        figures: Vec<(QueueId, Part)>,
+        totals: Vec<(QueueId, Part)>,
         /// The name of the client that started the branch.
         client: Arc<str>,
         /// Wall clock, ms.

@@ -61,7 +61,7 @@ pub(super) fn operation(mut record: Record<TxnPart>, batch: &mut Batch) -> Op {
             txn,
             xid,
             parts,
-            figures: totals,
+            totals,
             client,
             wall_ms,
             at_ms,

@@ -505,7 +505,7 @@ impl<P> Txn<P> {
                     txn,
                     xid,
                     parts,
-                    figures: totals,
+                    totals,
                     client,
                     wall_ms,
                     at_ms,

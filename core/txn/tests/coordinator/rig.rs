@@ -827,7 +827,7 @@ impl Stored {
                 txn,
                 xid,
                 parts,
-                figures: totals,
+                totals,
                 client,
                 wall_ms,
                 at_ms,
