@@ -19,12 +19,8 @@ pub struct Client {
 #[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 pub struct BlockedState {
     /// Whether a producer waits because its destination or the data disk is full.
-    #[serde(default)]
-    #[cfg_attr(feature = "schema", schema(required))]
     pub blocked: bool,
     /// The full queues and topics that it waits for.
-    #[serde(default)]
-    #[cfg_attr(feature = "schema", schema(required))]
     pub blocked_by: BTreeSet<String>,
 }
 
@@ -46,12 +42,8 @@ pub struct Connection {
     pub age_ms: u64,
     pub sessions: u64,
     /// Messages that it has published.
-    #[serde(default)]
-    #[cfg_attr(feature = "schema", schema(required))]
     pub published_total: u64,
     /// Messages that were delivered to it, including redeliveries.
-    #[serde(default)]
-    #[cfg_attr(feature = "schema", schema(required))]
     pub delivered_total: u64,
     pub links: u64,
     #[serde(flatten)]

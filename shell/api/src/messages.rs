@@ -298,8 +298,6 @@ pub struct Explanation {
     /// The message that was asked about, with its history.
     pub message: Option<Message>,
     /// For a queue: up to 200 consumers of each node, those with the oldest deliveries first.
-    #[serde(default)]
-    #[cfg_attr(feature = "schema", schema(required))]
     pub consumers: Vec<ConsumerRate>,
 }
 

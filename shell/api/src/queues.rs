@@ -96,8 +96,6 @@ pub struct Counts {
     /// Unused link credit of consumers.
     pub credit: u64,
     /// Producers that wait because a limit is reached.
-    #[serde(default)]
-    #[cfg_attr(feature = "schema", schema(required))]
     pub blocked_producers: u64,
     /// Messages enqueued.
     pub enqueued_total: u64,

@@ -56,8 +56,6 @@ pub struct Status {
     pub queues: u64,
     pub totals: Counts,
     /// Messages removed without an acknowledgement since the start, by reason. Includes deleted queues.
-    #[serde(default)]
-    #[cfg_attr(feature = "schema", schema(required))]
     pub discarded: BTreeMap<String, u64>,
     /// Size of the message bodies held in memory.
     pub memory_bytes: u64,
@@ -80,17 +78,11 @@ pub struct Status {
     /// Null while a broker that is no replica set recovers.
     pub deployment: Option<Deployment>,
     /// Blocked producers by cause, those with the most producers first; at most 100 causes.
-    #[serde(default)]
-    #[cfg_attr(feature = "schema", schema(required))]
     pub blocked: Vec<BlockedProducers>,
     /// Active alarms.
     pub alarms: Vec<AlarmLine>,
     /// Resources that are running out: `disk-filling`, `memory-high` or `descriptors-high`.
-    #[serde(default)]
-    #[cfg_attr(feature = "schema", schema(required))]
     pub warnings: Vec<AlarmLine>,
-    #[serde(default)]
-    #[cfg_attr(feature = "schema", schema(required))]
     pub process: ProcessStatus,
 }
 

@@ -1,27 +1,9 @@
 //! A node reads the answers of older and newer nodes.
 
-use packhorse_api::clients::Connection;
 use packhorse_api::messages::ExportError;
 use packhorse_api::operations::{Operation, OperationKind, OperationState};
 use packhorse_api::{Response, to_json};
 use serde_json::json;
-
-#[test]
-fn fields_that_the_previous_release_lacks_have_defaults() {
-    let connection = json!({
-        "id": "1",
-        "peer": "127.0.0.1:1",
-        "user": "u",
-        "container": "c",
-        "protocol": "amqp",
-        "encrypted": false,
-        "age_ms": 5,
-        "sessions": 1,
-        "links": 2,
-    });
-
-    assert!(!Connection::from_json(&connection).unwrap().blocked.blocked);
-}
 
 #[test]
 fn unknown_fields_are_ignored_and_unknown_keywords_are_kept() {

@@ -114,7 +114,7 @@ pub(super) fn export(
 
     let readable = message.as_amqp10();
     let mut object = fields(&readable, readable.bytes <= READABLE_BYTES);
-    // An annotation has the same headers, and an older broker would refuse this field.
+    // An annotation has the same headers.
     object.remove("headers");
     if let Some(original) = Original::of(&message.head) {
         object.insert(

@@ -278,7 +278,7 @@ fn the_variables_of_kubernetes_and_of_our_own_tools_pass() {
     }
     assert_eq!(refused(show), (Some(0), String::new()));
 
-    let of_tests = "BIN OLD_BIN RELEASED_BIN CRASH_CASE CRASH_ONLY CRASH_SEED FULL_SIZE RECORD \
+    let of_tests = "BIN RELEASED_BIN CRASH_CASE CRASH_ONLY CRASH_SEED FULL_SIZE RECORD \
         POSTGRES_TEMPLATE SIM_SEEDS SMALL_DISK STUCK_MS THOROUGH WORLD_KIND WRITE_FIXTURE";
     let mut show = command(dir.path(), &["config", "show"]);
     for name in of_tests.split(' ') {
