@@ -220,15 +220,17 @@ fn read(path: &Path) -> Result<String, Error> {
 
     // Invalid bytes are harmless between the blocks, where `openssl pkcs12` writes a key's name in
     // Latin-1. Inside a block, the parser refuses them.
-    let (text, ..) = encoding_rs::UTF_8.decode(&bytes);
+    let (text, encoding, _) = encoding_rs::UTF_8.decode(&bytes);
     // The parser would skip a block in another encoding, such as an appended revocation list.
-    if text.contains('\0') {
+    let text = text.trim_end_matches('\0');
+    let has_ascii_block = bytes.windows(10).any(|start| start == b"-----BEGIN");
+    if text.contains('\0') || (has_ascii_block && encoding != encoding_rs::UTF_8) {
         return Err(Error::file(
             path,
-            "a PEM file must be text in one encoding, got NUL bytes; save the file as UTF-8",
+            "a PEM file must be text in one encoding, without NUL bytes; save the file as UTF-8",
         ));
     }
-    Ok(normalize(&text))
+    Ok(normalize(text))
 }
 
 /// Undoes what editors and `cat` do to PEM: indentation, and blocks joined on one line.

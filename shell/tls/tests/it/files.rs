@@ -88,6 +88,7 @@ fn a_combined_file_survives_editors() {
         format!("\u{feff}{both}").replace('\n', "\r\n").into_bytes(),
         format!("{}{}", cert.trim(), key.trim()).into_bytes(),
         format!("\u{feff}{cert}\u{feff}{key}").into_bytes(),
+        format!("{both}\0").into_bytes(),
         [
             &b"Bag Attributes\n  friendlyName: \xe9\n"[..],
             both.as_bytes(),
@@ -116,14 +117,14 @@ fn a_block_with_invalid_bytes_or_in_a_second_encoding_is_refused() {
 
     let mut damaged = cert.clone().into_bytes();
     damaged.insert(40, 0xe9);
-    let mut appended = cert.clone().into_bytes();
-    appended.extend(
-        format!("\u{feff}{cert}")
-            .encode_utf16()
-            .flat_map(u16::to_le_bytes),
-    );
+    let marked = format!("\u{feff}{cert}");
+    let utf16 = Vec::from_iter(marked.encode_utf16().flat_map(u16::to_le_bytes));
 
-    for (bytes, cause) in [(damaged, "damaged"), (appended, "one encoding")] {
+    for (bytes, cause) in [
+        (damaged, "damaged"),
+        ([cert.as_bytes(), &utf16].concat(), "one encoding"),
+        ([&utf16, cert.as_bytes()].concat(), "one encoding"),
+    ] {
         fs::write(&issued.cert, bytes).unwrap();
         let error = serving(&issued).load().err().expect(cause).to_string();
         let name = issued.cert.to_str().unwrap();
