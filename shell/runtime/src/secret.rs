@@ -46,7 +46,11 @@ impl Effective {
 pub fn read_secret(path: &Path) -> Result<String, String> {
     let text = read_text(paths::expand_home(path).as_deref().unwrap_or(path))
         .map_err(|error| format!("cannot read {}: {error}", path.display()))?;
-    match text.trim_end_matches(['\r', '\n']) {
+    // A script that copies a marked file adds a second mark.
+    match text
+        .trim_start_matches('\u{feff}')
+        .trim_end_matches(['\r', '\n'])
+    {
         "" => Err(format!("{} must not be empty", path.display())),
         secret => Ok(secret.into()),
     }
