@@ -163,7 +163,7 @@ fn encode_log(out: &mut DescriptorEncoder<'_>, cluster: &ClusterReport) -> fmt::
         ),
         (
             "catalog_upgrading",
-            "1 while changes to the catalog wait for all nodes to be upgraded",
+            "1 while changes to the catalog wait until the nodes have merged their data of version 0.2.0",
             u64::from(log.is_upgrading),
         ),
         (
