@@ -26,6 +26,7 @@ mod identity_providers;
 mod in_doubt;
 mod input_limits;
 mod input_warnings;
+mod interrupted_upgrade;
 mod journal;
 mod logins;
 mod lost_majority;

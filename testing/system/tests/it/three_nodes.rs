@@ -6,7 +6,7 @@ use crate::common::{Broker, get, packhorse, serve};
 use packhorse_test_support::{Relay, ReservedPort, SlowFlush, until};
 use std::fs;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::thread;
 use std::time::Duration;
@@ -53,10 +53,25 @@ impl Site {
         self.relays = Some(relays);
     }
 
+    /// Makes the nodes reach each other at fixed loopback ports, such as those that a fixture has stored.
+    pub(crate) fn advertise_ports(&mut self, ports: [u16; 3]) {
+        let relays = ports.map(|port| Relay::unconnected(port, &Link::default()));
+        for (relay, port) in relays.iter().zip(&self.ports) {
+            relay.redirect(port.address());
+        }
+        self.advertised = relays.each_ref().map(Relay::address);
+        self.relays = Some(relays);
+    }
+
     /// Adds `delay` to each flush of the nodes that start from now on.
     pub(crate) fn delay_flushes(&mut self, delay: Duration) {
         let build = || SlowFlush::build(self.dir.path()).unwrap();
         self.slow_flush.get_or_insert_with(build).set_delay(delay);
+    }
+
+    /// Returns the directory that has a folder for each node.
+    pub(crate) fn dir(&self) -> &Path {
+        self.dir.path()
     }
 
     fn home(&self, node: usize) -> PathBuf {
