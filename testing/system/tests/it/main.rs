@@ -28,6 +28,7 @@ mod input_limits;
 mod input_warnings;
 mod interrupted_upgrade;
 mod journal;
+mod latest_release;
 mod logins;
 mod lost_majority;
 mod manual;
