@@ -1,5 +1,7 @@
 //! Runs the example programs against a real broker, which `cargo build` must have built.
+//! `documented_interface` only has to compile.
 
+mod documented_interface;
 mod xa;
 
 use packhorse_crash::Broker;
