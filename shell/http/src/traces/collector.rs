@@ -1,11 +1,11 @@
 //! The address of an OpenTelemetry collector, and one request to it.
 
-use crate::erased::blocking;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, Uri, header};
 use bytes::Bytes;
 use packhorse_tls::{ClientOptions, server_name};
 use percent_encoding::percent_decode_str;
 use std::time::Duration;
+use tokio::sync::oneshot;
 use ureq::Agent;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -101,15 +101,18 @@ impl TraceCollector {
         Some(self)
     }
 
-    /// Sends the request on a worker thread, because the client blocks.
+    /// Sends the request on a thread of its own: the client blocks, and a stop waits for tokio's workers.
     pub(super) async fn post(&self, body: Bytes) -> Result<StatusCode, Error> {
         let mut request = Request::post(&self.url).body(Vec::from(body))?;
         request.headers_mut().clone_from(&self.headers);
 
         let agent = self.agent.clone();
-        let send = move || agent.run(request).map(|response| response.status());
-        let status = blocking(send).await.ok_or("the server is stopping")?;
-        Ok(status?)
+        let (sender, status) = oneshot::channel();
+        let send = move || drop(sender.send(agent.run(request).map(|response| response.status())));
+        std::thread::Builder::new()
+            .name("traces".into())
+            .spawn(send)?;
+        Ok(status.await??)
     }
 }
 
