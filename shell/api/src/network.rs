@@ -226,10 +226,16 @@ pub struct Cluster {
     /// Messages on this node, including those of open transactions.
     pub messages: u64,
     pub peers: Vec<ClusterPeer>,
-    /// Null if the node is in no cluster. Omitted in the response to a change.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "schema", schema(value_type = Option<CatalogLog>))]
-    pub log: Option<Option<CatalogLog>>,
+}
+
+/// The cluster and its catalog's log, as this node sees them.
+#[derive(Deserialize, Serialize)]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+pub struct ClusterStatus {
+    #[serde(flatten)]
+    pub cluster: Cluster,
+    /// Null if the node is in no cluster.
+    pub log: Option<CatalogLog>,
 }
 
 /// Another node, or a seed that has not answered.
@@ -305,6 +311,7 @@ responses!(
     Lane,
     LanePage,
     Cluster,
+    ClusterStatus,
     Abandoned
 );
 pages!(BridgePage.bridges: Bridge, LanePage.lanes: Lane);

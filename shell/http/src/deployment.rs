@@ -8,7 +8,7 @@ use crate::problem::Problem;
 use crate::{Node, Phase, network};
 use packhorse_api::catalog::LogMember;
 use packhorse_api::deployment::{Deployment, DeploymentKind, Process, ProcessRole};
-use packhorse_api::network::{Cluster, ClusterPeer};
+use packhorse_api::network::{ClusterPeer, ClusterStatus};
 use packhorse_api::replicas::{ReplicaRole, ReplicaSetStatus};
 use packhorse_api::status::Redundancy;
 use std::net::SocketAddr;
@@ -40,10 +40,12 @@ pub(crate) async fn describe(app: &App) -> Result<Deployment, Problem> {
     }
 
     // Every node on a database is in a cluster, if only with itself.
-    let cluster = network::cluster_status(app).await?;
-    match cluster.name.clone() {
-        Some(name) if has_database && cluster.peers.is_empty() => Ok(Deployment { name, ..own }),
-        Some(name) => Ok(of_cluster(name, cluster, own.processes)),
+    let status = network::cluster_status(app).await?;
+    match status.cluster.name.clone() {
+        Some(name) if has_database && status.cluster.peers.is_empty() => {
+            Ok(Deployment { name, ..own })
+        }
+        Some(name) => Ok(of_cluster(name, status, own.processes)),
         None => Ok(own),
     }
 }
@@ -123,14 +125,13 @@ fn of_database(name: &str, redundancy: Redundancy, is_standby: bool) -> Deployme
 }
 
 /// `processes` has those of this node, beginning with the active one.
-fn of_cluster(name: String, cluster: Cluster, mut processes: Vec<Process>) -> Deployment {
-    if let Some(address) = cluster.advertise {
+fn of_cluster(name: String, status: ClusterStatus, mut processes: Vec<Process>) -> Deployment {
+    if let Some(address) = status.cluster.advertise {
         processes[0].address = Some(address);
     }
-    processes.extend(cluster.peers.into_iter().filter_map(other_node));
+    processes.extend(status.cluster.peers.into_iter().filter_map(other_node));
 
-    let log = cluster.log.flatten();
-    let members = log.map(|log| log.members).unwrap_or_default();
+    let members = status.log.map(|log| log.members).unwrap_or_default();
     let mut deployment = Deployment {
         kind: DeploymentKind::Cluster,
         name,

@@ -17,8 +17,8 @@ use crate::request::{ApiRequest, next_cursor};
 use axum::Json;
 use axum::extract::State;
 use packhorse_api::network::{
-    AbandonArguments, Abandoned, Bridge, BridgeArguments, BridgePage, Cluster, Discarded, Lane,
-    LanePage, NodeRemoval, RemoveArguments, RemovedBridge,
+    AbandonArguments, Abandoned, Bridge, BridgeArguments, BridgePage, Cluster, ClusterStatus,
+    Discarded, Lane, LanePage, NodeRemoval, RemoveArguments, RemovedBridge,
 };
 use packhorse_broker::{
     BridgeReport, ClusterReport, Command, LaneFilter, LinkState, NetworkCommand, NetworkReply,
@@ -335,16 +335,16 @@ pub(crate) async fn get_lane(State(app): Shared, request: ApiRequest) -> Answer<
 /// Get the status of the cluster
 #[cfg_attr(test, utoipa::path(
     get, path = "/api/v1/cluster",
-    responses((status = 200, body = Cluster, description = "This node, its peers and the catalog's log"))
+    responses((status = 200, body = ClusterStatus, description = "This node, its peers and the catalog's log"))
 ))]
-pub(crate) async fn get_cluster(State(app): Shared, request: ApiRequest) -> Answer<Cluster> {
+pub(crate) async fn get_cluster(State(app): Shared, request: ApiRequest) -> Answer<ClusterStatus> {
     request.query.allow(&[])?;
     cluster_status(&app).await.map(Json)
 }
 
-pub(crate) async fn cluster_status(app: &App) -> Result<Cluster, Problem> {
+pub(crate) async fn cluster_status(app: &App) -> Result<ClusterStatus, Problem> {
     let report = cluster(app, NetworkCommand::ClusterStatus).await?;
-    Ok(shapes::cluster_with_log(report))
+    Ok(shapes::cluster_status(report))
 }
 
 /// Start moving all messages to other nodes

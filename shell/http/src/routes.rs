@@ -24,7 +24,7 @@ use packhorse_api::messages::{
     Message, MessageCount, MessageFields, MessagePage, Published,
 };
 use packhorse_api::network::{
-    Bridge, BridgeArguments, BridgePage, Cluster, LanePage, RemovedBridge,
+    Bridge, BridgeArguments, BridgePage, ClusterStatus, LanePage, RemovedBridge,
 };
 use packhorse_api::operations::{Operation, OperationList};
 use packhorse_api::policies::{Policy, PolicyArguments, PolicyPage};
@@ -212,7 +212,7 @@ routes! {
         POST "/bridges/{bridge}/stop" Admin => network::stop_bridge(bridge) -> Bridge;
         GET "/lanes" Viewer => network::list_lanes() -> LanePage;
         GET "/lanes/{id}" Viewer => network::get_lane;
-        GET "/cluster" Monitor => network::get_cluster() -> Cluster;
+        GET "/cluster" Monitor => network::get_cluster() -> ClusterStatus;
         GET "/cluster/catalog" Admin => catalog::get_catalog;
         POST "/cluster/resolve" Admin => catalog::resolve_conflicts;
         POST "/cluster/drain" Admin => network::drain;

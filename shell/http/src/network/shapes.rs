@@ -1,7 +1,7 @@
 //! Turns the broker's reports into bridges, lanes and the cluster.
 
 use packhorse_api::catalog::{CatalogLog, LogMember};
-use packhorse_api::network::{Bridge, Cluster, ClusterPeer, Lane, Progress};
+use packhorse_api::network::{Bridge, Cluster, ClusterPeer, ClusterStatus, Lane, Progress};
 use packhorse_broker::{
     BridgeReport, ClusterReport, LaneReport, LinkState, LogReport, PeerReport, Stall, Traffic,
 };
@@ -114,15 +114,14 @@ pub(super) fn cluster(report: ClusterReport) -> Cluster {
         drain_obstacle,
         messages,
         peers,
-        log: None,
     }
 }
 
-pub(super) fn cluster_with_log(mut report: ClusterReport) -> Cluster {
+pub(super) fn cluster_status(mut report: ClusterReport) -> ClusterStatus {
     let log = std::mem::take(&mut report.log);
-    Cluster {
-        log: Some(report.name.is_some().then(|| catalog_log(log))),
-        ..cluster(report)
+    ClusterStatus {
+        log: report.name.is_some().then(|| catalog_log(log)),
+        cluster: cluster(report),
     }
 }
 

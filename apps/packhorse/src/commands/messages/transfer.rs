@@ -15,7 +15,7 @@ use crate::{CommandResult, End, input};
 use clap::{Args, Subcommand};
 use packhorse_api::field;
 use packhorse_api::messages::ExportError;
-use packhorse_api::network::Cluster;
+use packhorse_api::network::ClusterStatus;
 use packhorse_api::operations::{Operation, OperationState};
 use packhorse_http::{MAX_IMPORT_BYTES, parse_message_line};
 use std::fs::File;
@@ -133,7 +133,8 @@ impl Export {
 }
 
 fn is_clustered(online: &Online) -> bool {
-    try_get::<Cluster>(online, "/api/v1/cluster").is_some_and(|cluster| cluster.name.is_some())
+    try_get::<ClusterStatus>(online, "/api/v1/cluster")
+        .is_some_and(|status| status.cluster.name.is_some())
 }
 
 impl Import {

@@ -11,7 +11,7 @@ use crate::output::table::{Cell, Table};
 use crate::{CommandResult, End};
 use clap::Subcommand;
 use packhorse_api::catalog::{Catalog, CatalogLog, LogMember, ResolveArguments};
-use packhorse_api::network::{AbandonArguments, Abandoned, Cluster, Discarded};
+use packhorse_api::network::{AbandonArguments, Abandoned, Cluster, ClusterStatus, Discarded};
 use packhorse_runtime::parse_duration;
 use std::time::{Duration, Instant};
 
@@ -216,8 +216,8 @@ fn describe_node(cluster: &Cluster) -> String {
     .into()
 }
 
-fn print_status(status: Answer<Cluster>) {
-    let cluster = status.body;
+fn print_status(status: Answer<ClusterStatus>) {
+    let ClusterStatus { cluster, log } = status.body;
     if cluster.name.is_none() {
         return outln!(
             "node {} is in no cluster; see `packhorse serve --help`",
@@ -235,8 +235,8 @@ fn print_status(status: Answer<Cluster>) {
     }
     table.print();
 
-    if let Some(log) = cluster.log.flatten() {
-        print_log(&log);
+    if let Some(log) = &log {
+        print_log(log);
     }
 }
 

@@ -9,7 +9,7 @@ use crate::routes;
 use askama::Template;
 use packhorse_api::catalog::CatalogLog;
 use packhorse_api::deployment::{Deployment, DeploymentKind, Process, ProcessRole};
-use packhorse_api::network::{Bridge, BridgePage, Cluster, Lane, Progress};
+use packhorse_api::network::{Bridge, BridgePage, Cluster, ClusterStatus, Lane, Progress};
 use packhorse_api::nodes::{NODE, items};
 use packhorse_api::{Response, field};
 use packhorse_model::{SortedMap, sort_by_key};
@@ -90,8 +90,7 @@ struct Network<'a> {
 }
 
 pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
-    let mut cluster = visit.get(routes::get_cluster()).await?;
-    let log = cluster.log.take().flatten();
+    let ClusterStatus { cluster, log } = visit.get(routes::get_cluster()).await?;
     let own_bridges = routes::list_bridges()
         .largest_pages()
         .query("cluster", "false");
