@@ -387,10 +387,18 @@ impl ReplicaSet {
     /// Makes a member the leader of a healthy set.
     #[track_caller]
     pub(super) fn hand_over_to(&self, successor: Name) {
-        let leader = self.await_healthy();
-        if leader != successor {
-            self.done(leader, &format!("replica hand-over --to {successor}"));
-        }
+        // On a busy machine, a healthy member can be late with its next answer.
+        await_that("an accepted hand-over", || {
+            let leader = self.await_healthy();
+            if leader == successor {
+                return true;
+            }
+
+            let output = self.run(leader, &format!("replica hand-over --to {successor}"));
+            let is_late = String::from_utf8_lossy(&output.stderr).contains("or catching up");
+            assert!(output.status.success() || is_late, "{output:?}");
+            output.status.success()
+        });
         assert_eq!(self.await_healthy(), successor);
     }
 }
