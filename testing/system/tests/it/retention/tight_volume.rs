@@ -5,7 +5,7 @@ use super::{exits, run};
 use crate::cluster_view::has;
 use crate::common::{Broker, packhorse, serve};
 use packhorse_postgres::Postgres;
-use packhorse_test_support::{Log, Volume, read_log};
+use packhorse_test_support::{Log, Volume, read_log, until};
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 use tempfile::TempDir;
@@ -311,6 +311,12 @@ fn the_reserve_gives_way_to_the_catalog_on_postgres() {
     let site = start_retaining(200, &[]);
     let reserve = "SELECT pg_relation_size(to_regclass('packhorse.reserve')) = 512 << 10";
     site.run("bench --count=250 --size=7900 --window=20 --quiet");
+
+    // A reserve that is still growing would find the disk full first, and new policies would be refused.
+    let is_whole = "SELECT pg_relation_size(to_regclass('packhorse.reserve')) >= 8 << 20";
+    until("a whole reserve", || {
+        site.server.as_ref().unwrap().query(is_whole) == ["t"]
+    });
     site.volume.leave_free(0);
 
     // The catalog's log must grow for these, and the tables of messages need not.
