@@ -198,7 +198,7 @@ pub(crate) async fn export_definitions(
 /// Returns the changes that a document needs, and their summary. Fails if the broker would refuse
 /// any of them.
 async fn plan_import(
-    app: &App,
+    app: &Arc<App>,
     document: parse::Document,
 ) -> Result<(Vec<import::Change>, Imported), Problem> {
     let current = export::current(app).await?;

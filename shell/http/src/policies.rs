@@ -284,6 +284,8 @@ pub(crate) async fn put_policy(
     let shown = serde_json::json!(shape(policy.clone())).to_string();
     request.caller.record_change(format!("{shown:.1000}"));
 
+    crate::nodes::releases::check_policy(&app, &policy).await?;
+
     let is_unlimited = lacks_size_limit(&policy.settings);
     let command = PolicyCommand::Put(Box::new(policy));
     let (status, mut policy) =

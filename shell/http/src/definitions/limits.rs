@@ -4,11 +4,21 @@ use super::Definition;
 use super::import::Change;
 use crate::api::App;
 use crate::forwards;
+use crate::nodes::releases;
 use crate::problem::Problem;
 use packhorse_broker::{ImportPlan, RoutingCommand};
 use packhorse_model::{Address, QueueName};
+use std::sync::Arc;
 
-pub(super) async fn check(app: &App, changes: &[Change]) -> Result<(), Problem> {
+pub(super) async fn check(app: &Arc<App>, changes: &[Change]) -> Result<(), Problem> {
+    for change in changes {
+        match &change.definition {
+            Definition::Policy(policy) => releases::check_policy(app, policy).await?,
+            Definition::User(_, defined) => releases::check_role(app, defined.user.role).await?,
+            _ => {}
+        }
+    }
+
     let plan = Box::new(plan_of(changes)?);
     forwards::ask(app, RoutingCommand::CheckImport(plan)).await?;
     Ok(())

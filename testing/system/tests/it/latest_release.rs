@@ -202,6 +202,7 @@ fn a_cluster_serves_during_a_rolling_upgrade_with_a_node_of_the_latest_release()
         await_cluster(&nodes);
         check_service(&nodes[index], &nodes[other], &format!("from-{index}"));
         check_service(&nodes[other], &nodes[index], &format!("to-{index}"));
+        check_new_definitions(&nodes[index], index == 2);
     }
 
     for index in 0..3 {
@@ -221,6 +222,28 @@ fn await_cluster(nodes: &[Node; 3]) {
         until("answers from all nodes", || {
             get(&broker.url(), "/api/v1/status")["cluster"]["complete"] == true
         });
+    }
+}
+
+/// The release cannot read these, so they are accepted only once no node runs it.
+fn check_new_definitions(upgraded: &Node, are_all_upgraded: bool) {
+    let file = upgraded.dir.path().join("definitions.toml");
+    let users = "[[user]]\nname = \"root\"\nrole = \"admin\"\npassword = \"a long password\"\n\
+                 [[user]]\nname = \"scraper\"\nrole = \"monitor\"\n";
+    fs::write(&file, users).unwrap();
+
+    for line in [
+        "policy set retries --match none delayed-retry-type=all delayed-retry-min=1000",
+        &format!("definitions import {} --dry-run", file.display()),
+    ] {
+        let output = upgraded.command(line).output().unwrap();
+        assert_eq!(output.status.success(), are_all_upgraded, "{output:?}");
+        if !are_all_upgraded {
+            has(
+                &String::from_utf8_lossy(&output.stderr),
+                "upgrade all nodes first",
+            );
+        }
     }
 }
 
