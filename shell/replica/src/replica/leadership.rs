@@ -9,7 +9,7 @@ use crate::peers::OtherMember;
 use crate::restore::Restorer;
 use crate::tenure::{Tenure, proposer};
 use crate::timing::Timing;
-use crate::transport::message::Stage;
+use crate::transport::message::{Stage, Standing};
 use crate::{upgrade, voters};
 use openraft::Instant as _;
 use openraft::LogIdOptionExt;
@@ -241,17 +241,20 @@ impl Leadership {
         let Stage::Joined(own) = self.local.stage() else {
             return None;
         };
-        if !own.is_running_out_of_space() {
+
+        // Each member of the majority must have the space that the leader requires. By default that
+        // follows the leader's volume, so smaller followers can stop a leader that has space.
+        let majority = count_voters(metrics) / 2 + 1;
+        let followers = || successors.iter().map(|other| &other.standing);
+        let supporters = followers().filter(|follower| !follower.lacks_space_under(&own));
+        if !own.is_running_out_of_space() && supporters.count() + 1 >= majority {
             return None;
         }
 
-        // Each member of the majority must have the space that the new leader requires.
-        let majority = count_voters(metrics) / 2 + 1;
         let chosen = successors.iter().find(|leader| {
-            let has_space =
-                |one: &OtherMember| one.standing.has_ample_space_under(&leader.standing);
-            let with_space = successors.iter().filter(|other| has_space(other));
-            has_space(leader) && with_space.count() >= majority
+            let has_space = |one: &&Standing| one.has_ample_space_under(&leader.standing);
+            let with_space = followers().chain([&own]).filter(has_space);
+            has_space(&&leader.standing) && with_space.count() >= majority
         });
         chosen.map(|member| member.name.clone())
     }

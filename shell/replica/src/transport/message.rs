@@ -240,8 +240,13 @@ struct_codec!(Standing {
 impl Standing {
     /// Returns whether producers would stop if this member led.
     pub(crate) fn lacks_space_to_lead(&self) -> bool {
+        self.lacks_space_under(self)
+    }
+
+    /// Returns whether this member has less free space than `leader` requires.
+    pub(crate) fn lacks_space_under(&self, leader: &Standing) -> bool {
         self.free_bytes
-            .is_some_and(|free| free < self.watermark_bytes)
+            .is_some_and(|free| free < leader.watermark_bytes)
     }
 
     /// Returns whether producers have stopped under this leader, or are about to.

@@ -305,6 +305,24 @@ fn a_leader_with_a_full_disk_hands_over_once_to_a_member_with_space() {
 
 #[test]
 #[ignore = "needs root"]
+fn a_leader_that_requires_more_space_than_its_followers_have_hands_over() {
+    let mut set = ReplicaSet::new();
+    let _disks = ["b", "c"].map(|name| SmallDisk::mount(&set, name));
+    for name in FOUNDERS {
+        set.start(name);
+    }
+
+    // The first member founds the set, and its default watermark exceeds the followers' volumes.
+    let successor = await_some("a leader with a small disk", || {
+        let serves = |&name: &Name| set.report(name)["leader"] == name && set.is_ready(name);
+        set.others("a").into_iter().find(serves)
+    });
+    set.send(successor, "after");
+    set.assert_orders("a", &["after"]);
+}
+
+#[test]
+#[ignore = "needs root"]
 fn consumers_drain_a_set_whose_followers_were_filled_during_a_large_message() {
     let mut set = ReplicaSet::new();
     set.flags.push(SMALL_WATERMARK_FLAG);
