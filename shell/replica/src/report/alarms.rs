@@ -128,8 +128,10 @@ impl View<'_> {
         let with_copy = self
             .details()
             .filter(|(_, details)| !details.voters.is_empty());
-        let Some((survivor, details)) = with_copy.max_by_key(|(_, details)| details.last_entry)
-        else {
+        // A wiped member may have received the latest entries, but not all of the files.
+        let best =
+            with_copy.max_by_key(|(name, details)| (self.has_whole_copy(name), details.last_entry));
+        let Some((survivor, details)) = best else {
             let text = "the set cannot heal by itself, because no member has a copy; stop all members, and restore a backup";
             return self.are_all_copying().then(|| text.into());
         };
@@ -163,6 +165,13 @@ impl View<'_> {
             "the set cannot heal by itself, because the copies of members {} were wiped, rolled back or damaged; stop all members, and recover member {survivor}, which has the latest copy among those that answer: see `packhorse replica recover --help`",
             lost.join(" and ")
         ))
+    }
+
+    fn has_whole_copy(&self, name: &str) -> bool {
+        self.statuses.iter().any(|status| {
+            status.name == name
+                && matches!(status.stage, Stage::Joined(standing) if standing.is_complete)
+        })
     }
 
     fn are_all_copying(&self) -> bool {
@@ -267,7 +276,7 @@ impl View<'_> {
         }
 
         let text = format!(
-            "the journal takes {} MiB with the leader's spare segments, but {}; free or add space there, or consume the backlog if there is one",
+            "the journal takes {} MiB with the leader's spare segments, but {}; free or add space there, consume the backlog, or drop what is kept for undo with `packhorse queue erase`",
             details.used_bytes.div_ceil(1 << 20),
             small.join(", ")
         );

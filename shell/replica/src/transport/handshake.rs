@@ -63,7 +63,7 @@ impl Preamble {
 pub(crate) enum Failure {
     #[error(transparent)]
     Io(#[from] io::Error),
-    #[error("it has another replication.secret")]
+    #[error("it has another replication.secret, or runs version 0.3.0 and has yet to connect")]
     WrongSecret,
     #[error("another member answers there")]
     OtherMember,
