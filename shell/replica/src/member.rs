@@ -302,7 +302,7 @@ impl Member {
         !has_leader && (is_excluded || !self.local.peers.has_majority())
     }
 
-    /// Returns the member to which this leader should hand over, because its own disk is full.
+    /// Returns the member to which this leader should hand over, because producers lack space under it.
     pub fn roomier_member(&self) -> Option<String> {
         self.local.with(|state| state.roomier_member.clone())
     }

@@ -135,7 +135,7 @@ impl Membership {
 
             if !is_leaving && let Some(successor) = self.member.roomier_member() {
                 tracing::warn!(
-                    "this member is low on disk space: handing the replica set over to member {successor}"
+                    "this member or its followers are low on disk space: handing the replica set over to member {successor}"
                 );
                 let successor = Some(successor);
                 // An operator's request may have come first.
