@@ -33,6 +33,7 @@ use packhorse_broker::{
     PolicyDefinition, QueueDeclaration, Reply, SubscriptionDefinition, VirtualHost,
 };
 use packhorse_model::{PolicyPatch, QueueName, ShardId};
+use std::sync::Arc;
 
 pub(crate) const MAX_BYTES: usize = 16 << 20;
 /// Commands in flight. They share flushes.
