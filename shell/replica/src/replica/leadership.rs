@@ -140,7 +140,7 @@ impl Leadership {
             }
             self.begin_tenure(metrics, random()?);
         }
-        self.watch_space(metrics, &successors);
+        self.watch_space(metrics, others, &successors);
         self.support_tenure(metrics, others);
         Ok(())
     }
@@ -237,7 +237,12 @@ impl Leadership {
     }
 
     /// Returns the member under which producers could go on, if they cannot under this one.
-    fn roomier_member(&self, metrics: &Metrics, successors: &[&OtherMember]) -> Option<String> {
+    fn roomier_member(
+        &self,
+        metrics: &Metrics,
+        others: &[OtherMember],
+        successors: &[&OtherMember],
+    ) -> Option<String> {
         let Stage::Joined(own) = self.local.stage() else {
             return None;
         };
@@ -245,24 +250,32 @@ impl Leadership {
         // Each member of the majority must have the space that the leader requires. By default that
         // follows the leader's volume, so smaller followers can stop a leader that has space.
         let majority = count_voters(metrics) / 2 + 1;
-        let followers = || successors.iter().map(|other| &other.standing);
-        let supporters = followers().filter(|follower| !follower.lacks_space_under(&own));
-        if !own.is_running_out_of_space() && supporters.count() + 1 >= majority {
+        let supporters = others.iter().filter(|other| {
+            is_voter(metrics, other.standing.replica())
+                && !other.standing.is_running_out_of_space_under(&own)
+        });
+        if !own.is_running_out_of_space_under(&own) && supporters.count() + 1 >= majority {
             return None;
         }
 
         let chosen = successors.iter().find(|leader| {
             let has_space = |one: &&Standing| one.has_ample_space_under(&leader.standing);
-            let with_space = followers().chain([&own]).filter(has_space);
+            let followers = successors.iter().map(|other| &other.standing);
+            let with_space = followers.chain([&own]).filter(has_space);
             has_space(&&leader.standing) && with_space.count() >= majority
         });
         chosen.map(|member| member.name.clone())
     }
 
     /// Asks the broker to hand over gracefully, once another member has had more space for a while.
-    fn watch_space(&mut self, metrics: &Metrics, successors: &[&OtherMember]) {
+    fn watch_space(
+        &mut self,
+        metrics: &Metrics,
+        others: &[OtherMember],
+        successors: &[&OtherMember],
+    ) {
         let is_serving = self.local.with(|state| state.serves().is_some());
-        let roomier = self.roomier_member(metrics, successors);
+        let roomier = self.roomier_member(metrics, others, successors);
         if !is_serving || roomier.is_none() {
             self.low_on_space_since = None;
             return;

@@ -240,20 +240,15 @@ struct_codec!(Standing {
 impl Standing {
     /// Returns whether producers would stop if this member led.
     pub(crate) fn lacks_space_to_lead(&self) -> bool {
-        self.lacks_space_under(self)
+        self.free_bytes
+            .is_some_and(|free| free < self.watermark_bytes)
     }
 
-    /// Returns whether this member has less free space than `leader` requires.
-    pub(crate) fn lacks_space_under(&self, leader: &Standing) -> bool {
+    /// Returns whether this member has less space than `leader` requires, or is about to.
+    pub(crate) fn is_running_out_of_space_under(&self, leader: &Standing) -> bool {
+        let margin = (leader.watermark_bytes / 8).min(128 << 20);
         self.free_bytes
-            .is_some_and(|free| free < leader.watermark_bytes)
-    }
-
-    /// Returns whether producers have stopped under this leader, or are about to.
-    pub(crate) fn is_running_out_of_space(&self) -> bool {
-        let margin = (self.watermark_bytes / 8).min(128 << 20);
-        self.free_bytes
-            .is_some_and(|free| free < self.watermark_bytes + margin)
+            .is_some_and(|free| free < leader.watermark_bytes + margin)
     }
 
     /// Returns whether this member's space would last a while under `leader`.
