@@ -161,8 +161,16 @@ impl View<'_> {
         }
 
         lost.sort_unstable();
+        let advice = if self.has_whole_copy(survivor) {
+            format!(
+                "stop all members, and recover member {survivor}, which has the latest copy among those that answer"
+            )
+        } else {
+            "no member that answers has a whole copy, so recover a missing one, or restore a backup"
+                .into()
+        };
         Some(format!(
-            "the set cannot heal by itself, because the copies of members {} were wiped, rolled back or damaged; stop all members, and recover member {survivor}, which has the latest copy among those that answer: see `packhorse replica recover --help`",
+            "the set cannot heal by itself, because the copies of members {} were wiped, rolled back or damaged; {advice}: see `packhorse replica recover --help`",
             lost.join(" and ")
         ))
     }
