@@ -224,8 +224,10 @@ pub(crate) async fn put_user(
     let arguments = UserArguments::parse(body)?;
     request.caller.record_change(shapes::describe(&arguments));
 
-    if let Some(Ok(role)) = arguments.role.as_deref().map(str::parse) {
-        releases::check_role(&app, role).await?;
+    if let Some(Ok(role)) = arguments.role.as_deref().map(str::parse)
+        && let Some(feature) = releases::new_in_role(role)
+    {
+        releases::require_upgrade(&app, &feature).await?;
     }
 
     let caller = request.caller.principal().clone();

@@ -11,12 +11,13 @@ use packhorse_model::{Address, QueueName};
 use std::sync::Arc;
 
 pub(super) async fn check(app: &Arc<App>, changes: &[Change]) -> Result<(), Problem> {
-    for change in changes {
-        match &change.definition {
-            Definition::Policy(policy) => releases::check_policy(app, policy).await?,
-            Definition::User(_, defined) => releases::check_role(app, defined.user.role).await?,
-            _ => {}
-        }
+    let new_feature = changes.iter().find_map(|change| match &change.definition {
+        Definition::Policy(policy) => releases::new_in_policy(policy),
+        Definition::User(_, defined) => releases::new_in_role(defined.user.role),
+        _ => None,
+    });
+    if let Some(feature) = new_feature {
+        releases::require_upgrade(app, &feature).await?;
     }
 
     let plan = Box::new(plan_of(changes)?);

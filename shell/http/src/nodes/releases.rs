@@ -9,25 +9,22 @@ use packhorse_access::{Access, Principal, Role};
 use packhorse_broker::PolicyDefinition;
 use std::sync::Arc;
 
-/// Fails if another node could not read `policy`.
-pub(crate) async fn check_policy(app: &Arc<App>, policy: &PolicyDefinition) -> Result<(), Problem> {
+/// Names what the previous release cannot read in `policy`, if anything.
+pub(crate) fn new_in_policy(policy: &PolicyDefinition) -> Option<String> {
     let mut keys = policy.arguments.keys();
-    match keys.find(|key| key.starts_with("delayed-retry-")) {
-        Some(key) => require_upgrade(app, &format!("the policy key {key}")).await,
-        None => Ok(()),
-    }
+    let key = keys.find(|key| key.starts_with("delayed-retry-"))?;
+    Some(format!("the policy key {key}"))
 }
 
-/// Fails if another node could not read a user with `role`.
-pub(crate) async fn check_role(app: &Arc<App>, role: Role) -> Result<(), Problem> {
-    if role == Role::Monitor {
-        require_upgrade(app, "the role monitor").await?;
-    }
-    Ok(())
+/// Names `role` if the previous release cannot read it.
+pub(crate) fn new_in_role(role: Role) -> Option<String> {
+    (role == Role::Monitor).then(|| format!("the role {role}"))
 }
 
+/// Fails if another node runs the previous release.
+///
 /// A node that does not answer is no obstacle: a new cluster gets its definitions before it is whole.
-async fn require_upgrade(app: &Arc<App>, feature: &str) -> Result<(), Problem> {
+pub(crate) async fn require_upgrade(app: &Arc<App>, feature: &str) -> Result<(), Problem> {
     let nodes = Nodes::list(app, &status_reader(&app.node.access())).await?;
     let status = Call::get(&format!("{PREFIX}/status"));
 
