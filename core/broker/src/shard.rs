@@ -574,8 +574,7 @@ impl<S: Store> Shard<S> {
                 .iter()
                 .any(|queue| queue.has_dead_letters_below(u64::MAX))
         };
-        let is_busy =
-            || queues.has_consumers() || has_dead_letters() || lanes.awaits_hand_over(cx, queues);
+        let is_busy = || queues.has_consumers() || has_dead_letters() || lanes.awaits_hand_over(cx);
         if let Phase::Returning { until_us } = self.phase
             && !queues.has_ready()
             && (cx.now.mono_us >= until_us || !is_busy())

@@ -9,7 +9,7 @@ pub enum Kind {
     Node = 1,
     /// A user's account.
     User = 2,
-    /// The home node of a queue.
+    /// The home node of a queue or a durable subscription.
     Home = 3,
     /// A queue and its settings.
     Queue = 4,

@@ -8,6 +8,9 @@ use packhorse_model::BrokerId;
 /// The generation of every record that was taken over from a release without a log.
 pub const LEGACY_GENERATION: u64 = 1;
 
+/// Begins the name of a subscription's home. No queue's name has a control character.
+const SUBSCRIPTION_HOME: &str = "\t";
+
 wire_struct! {
     /// Identifies a record.
     #[derive(PartialOrd, Ord)]
@@ -25,6 +28,25 @@ impl Key {
         Key {
             kind,
             name: name.to_owned(),
+        }
+    }
+
+    /// Returns the key of the home of this queue or subscription.
+    pub fn home(&self) -> Key {
+        match self.kind {
+            Kind::Subscription => Key {
+                kind: Kind::Home,
+                name: [SUBSCRIPTION_HOME, &self.name].concat(),
+            },
+            _ => Key::new(Kind::Home, &self.name),
+        }
+    }
+
+    /// Returns the key of the queue or subscription whose home has this name.
+    pub fn of_home(name: &str) -> Key {
+        match name.strip_prefix(SUBSCRIPTION_HOME) {
+            Some(name) => Key::new(Kind::Subscription, name),
+            None => Key::new(Kind::Queue, name),
         }
     }
 }

@@ -25,6 +25,7 @@ use packhorse_access::{Access, Principal};
 use packhorse_catalog::{Catalog, Holder, Mode, Participant};
 use packhorse_model::{Host, Now, QueueId, QueueKind, QueueName, Seed, ShardId};
 use packhorse_store::Store;
+use packhorse_store::Ticket;
 use std::hash::BuildHasher;
 use std::sync::Arc;
 
@@ -176,6 +177,15 @@ impl Context {
     /// Sends mail once everything that this shard has written so far is durable.
     pub fn send_when_durable(&mut self, to: ShardId, body: Body) {
         self.when_durable(Due::mail(to, body));
+    }
+
+    /// Sends `due` at once if the batch with this ticket is durable, and else as [`Self::when_durable`].
+    pub fn send_once_stored(&mut self, ticket: Ticket, due: Due) {
+        if ticket <= self.storage.durable() {
+            due.send(&mut self.outbox);
+        } else {
+            self.when_durable(due);
+        }
     }
 
     /// Sends `due` once everything that this shard has written so far is durable.

@@ -121,6 +121,15 @@ pub enum Due {
 }
 
 impl Due {
+    /// Returns the confirm of one tag.
+    pub fn confirm(link: LinkRef, tag: u64) -> Due {
+        Due::Confirm {
+            link,
+            first: tag,
+            last: tag,
+        }
+    }
+
     /// Returns a reply that consists of mail to a shard.
     pub fn mail(to: ShardId, body: Body) -> Due {
         Due::Mail(to, Box::new(body))
@@ -291,9 +300,8 @@ pub struct NewTemporary {
 /// Mail for a shard's transactions.
 #[derive(Debug)]
 pub enum TransactionsMail {
-    /// The reply to a commit, which must wait until each of these queues has forwarded its messages
-    /// to its home node. The queues are handled from last to first.
-    AfterHomeNodes(Box<(Vec<QueueId>, TxnAnswer)>),
+    /// The reply to a commit, whose messages have reached the homes of their queues.
+    AfterHomeNodes(Box<TxnAnswer>),
     Coordinator(CoordinatorInput),
     /// To the registry's table of client sessions.
     Session(SessionInput),

@@ -52,7 +52,7 @@ mod watch;
 pub use in_transit::{InTransit, TransitRecord};
 pub use preservation::{Preservation, PreservationStep};
 pub use relocation::Move;
-pub use remote_homes::RemoteHomes;
+pub use remote_homes::{ForwardedSend, HeldReply, RemoteHomes, refusing_limit};
 pub use reserved_ids::connection_id_of;
 pub use retention::{Retention, can_lend_together, check_retention_formats};
 pub use seals::arrivals;
@@ -391,7 +391,6 @@ impl QueueSet {
                 unchecked_ids: &mut self.unchecked_ids,
             },
             watches: &mut self.watches,
-            exclusive: &self.exclusive,
             lapse_marks: &mut self.lapse_marks,
             memory: &mut self.memory,
             lists: &mut self.lists,
@@ -911,11 +910,13 @@ impl QueueSet {
             let count_blocked = |slot| backpressure.blocked_links(slot).len() as u64;
             TopicsMut { topics, driver }.send_to_shards(cx, count_blocked);
         }
+        self.driver.pass_on_topic_replies(cx);
     }
 
     /// Returns whether [`QueueSet::send_to_shards`] has work.
     pub fn has_unsent(&self) -> bool {
-        self.driver.rounds.has_draft()
+        self.driver.remote_homes.has_new_topic_replies()
+            || self.driver.rounds.has_draft()
             || self.reservations.has_unsent_votes()
             || self.topics.has_unsent()
     }

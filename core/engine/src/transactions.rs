@@ -13,7 +13,7 @@ use crate::mail::{
     AdminMail, Body, CoordinatorInput, DecidedBy, Due, REGISTRY, Request, TransactionsMail,
     TxnAnswer, TxnHandle,
 };
-use crate::queues::{QueueSet, RemoteHomes};
+use crate::queues::QueueSet;
 use packhorse_model::{ConnectionId, QueueId, ShardId, SortedMap, SortedSet, TxnId};
 use packhorse_store::{Recovered, RecoveredSession, Ticket, TxnPart};
 use packhorse_txn::{
@@ -229,10 +229,7 @@ impl Transactions {
     pub fn on_mail(&mut self, cx: &mut Context, queues: &mut QueueSet, mail: TransactionsMail) {
         match mail {
             TransactionsMail::Coordinator(input) => self.route(cx, queues, input),
-            TransactionsMail::AfterHomeNodes(reply) => {
-                let (queue_ids, answer) = *reply;
-                answer_after_home_nodes(cx, queues.remote_homes_mut(), queue_ids, answer)
-            }
+            TransactionsMail::AfterHomeNodes(answer) => cx.outbox.answer_txn(*answer),
             TransactionsMail::Session(input) => self.sessions.handle(cx, input),
             TransactionsMail::OthersClosed { but } => self.sessions.on_others_closed(cx, but),
             TransactionsMail::Watch {
@@ -441,12 +438,16 @@ impl Transactions {
                         code: reply.code(),
                     }));
                 }
-                Effect::Reply { to, reply } if !forwarding.is_empty() => answer_after_home_nodes(
-                    cx,
-                    queues.remote_homes_mut(),
-                    std::mem::take(&mut forwarding),
-                    TxnAnswer::Reply { to, reply },
-                ),
+                Effect::Reply { to, reply } if !forwarding.is_empty() => {
+                    let answer = Box::new(TxnAnswer::Reply { to, reply });
+                    let mail = Body::Transactions(TransactionsMail::AfterHomeNodes(answer));
+                    let reply = Due::mail(cx.shard(), mail);
+                    let is_commit = true;
+                    queues
+                        .remote_homes_mut()
+                        .hold_for_all(cx, &forwarding, is_commit, reply);
+                    forwarding.clear();
+                }
                 Effect::Reply { to, reply } => cx.outbox.answer_txn(TxnAnswer::Reply { to, reply }),
                 Effect::Refused { control, txn, why } => {
                     cx.outbox
@@ -472,7 +473,8 @@ impl Transactions {
                     operations,
                     resolution,
                 } => {
-                    if queues.remote_homes().contains(queue) && resolution == Resolution::Commit {
+                    if queues.remote_homes().may_concern(queue) && resolution == Resolution::Commit
+                    {
                         forwarding.push(queue);
                     }
                     queues.request(
@@ -538,38 +540,6 @@ impl Transactions {
             ("watched branches", self.watchers.len()),
             ("commit status queries", self.sessions.open_queries()),
         ]
-    }
-}
-
-/// Sends `answer` once each of `queues` has forwarded its committed messages to its home node in
-/// the cluster.
-///
-/// Each call handles the last queue in the list. The remaining queues and the answer then travel on
-/// as mail, whose handler calls this function again.
-#[cold]
-fn answer_after_home_nodes(
-    cx: &mut Context,
-    homes: &mut RemoteHomes,
-    mut queues: Vec<QueueId>,
-    answer: TxnAnswer,
-) {
-    let Some(&queue) = queues.last() else {
-        return cx.outbox.answer_txn(answer);
-    };
-
-    // Only the shard that owns the queue can wait for it. Any other shard passes the list on
-    // unchanged.
-    let is_local = cx.owns(queue);
-    if is_local {
-        queues.pop();
-    }
-
-    let shard = cx.outbox.owner(queue);
-    let next = Body::Transactions(TransactionsMail::AfterHomeNodes(Box::new((queues, answer))));
-    if is_local {
-        homes.hold(queue, Due::mail(shard, next))
-    } else {
-        cx.outbox.send(shard, next)
     }
 }
 

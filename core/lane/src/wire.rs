@@ -18,7 +18,7 @@ pub use lane::{
     Conflict, Credit, LaneRefusal, MessageRefusal, Request, Response, Shortage, ToSource, ToTarget,
 };
 pub use message::Transfer;
-pub use order_status::OrderReport;
+pub use order_status::{OrderReport, Usage};
 pub use patterns::Patterns;
 pub use session::{Advert, Control, Hello, Member, QueueState, Terms};
 pub use topics::{Interest, NamedSubscription, Standing, SubscriberSet, TopicFrame};
@@ -69,6 +69,8 @@ wire_enum! {
         11 => Probe { shard: u16, offset: u64 },
         /// The sender has received this many bytes from one of the receiver's shards.
         12 => Echo { shard: u16, offset: u64 },
+        /// From a queue with limits to the one of the same name on another node.
+        13 => Usage { target: QueueId, usage: Usage },
     }
 }
 
@@ -140,7 +142,7 @@ pub fn fuzz(mut stream: &[u8]) {
                 ..
             } => target.handle(request, &mut Vec::new()),
             Frame::ToTarget {
-                body: ToTarget::Transfer(transfer),
+                body: ToTarget::Transfer(transfer) | ToTarget::Send { transfer, .. },
                 ..
             } if crate::Route::decode(transfer.route).is_ok()
                 && target.expects(transfer.epoch, transfer.number) =>

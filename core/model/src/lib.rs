@@ -52,8 +52,8 @@ pub use pattern::{Pattern, PatternError};
 pub use planted::choose as choose_planted;
 pub use planted::{Planted, planted};
 pub use policy::{
-    AddressRule, DelayedRetry, DelayedRetryType, Policy, PolicyPatch, PolicySetting, QueueType,
-    SettingKind,
+    AUTO_HOME, AddressRule, DelayedRetry, DelayedRetryType, NO_HOME, Policy, PolicyPatch,
+    PolicySetting, QueueType, SettingKind,
 };
 pub use producer::{DuplicateId, Identity, IdentityKey, Numbered, ProducerId};
 pub use recent::Recent;

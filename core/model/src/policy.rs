@@ -10,6 +10,11 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+/// The value of the setting `home` that leaves the choice of the node to the cluster.
+pub const AUTO_HOME: &str = "auto";
+/// The value of the setting `home` that spreads a queue over the nodes.
+pub const NO_HOME: &str = "none";
+
 /// Without a maximum, the redelivery delay grows to this multiple of the first delay.
 const DEFAULT_MAX_BACKOFF_FACTOR: u64 = 10;
 
@@ -74,7 +79,7 @@ pub struct Policy {
     pub exclusive: bool,
     /// A message replaces the waiting one that has the same value of this property.
     pub last_value_key: Option<String>,
-    /// In a cluster, the name of the node that all messages pass through, or `auto`.
+    /// In a cluster, the name of the node that all messages pass through, [`AUTO_HOME`] or [`NO_HOME`].
     pub home: Option<String>,
     /// Messages with a higher priority overtake others.
     pub prioritized: bool,

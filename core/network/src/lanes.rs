@@ -18,7 +18,6 @@
 
 mod credit;
 mod deleted;
-mod fairness;
 mod forwarders;
 mod gossip;
 mod holds;
@@ -26,7 +25,6 @@ mod homes;
 mod incoming;
 mod inlet;
 mod interests;
-mod last_credit;
 mod matching;
 mod ordering;
 mod outgoing;
@@ -46,13 +44,14 @@ mod stranded;
 mod topics;
 mod transit;
 mod turns;
-mod unconsumed;
+mod unconfirmed;
 mod untracked;
 mod visit_schedule;
 
 pub use homes::node_name;
+pub use ordering::Gathered;
 pub use reports::outgoing_lane_id;
-pub(crate) use shutdown::HAND_OVER_MS;
+pub(crate) use shutdown::HOMES_MS;
 
 use forwarders::Forwarders;
 use inlet::Inlet;
@@ -233,27 +232,6 @@ impl Lanes {
         });
     }
 
-    /// Keeps each queue that was recovered beyond its limit from dropping messages, until the other
-    /// nodes have said whether their consumers wait for them.
-    pub fn finish_recovery(&mut self, host: &mut Host<'_>) {
-        if host.cx.network.cluster.is_none() {
-            return;
-        }
-
-        let queues = host.queues.iter();
-        let overfull = queues
-            .filter(|queue| queue.capacity().drops_oldest() && queue.capacity().is_over_limit());
-        for id in Vec::from_iter(overfull.map(Queue::id)) {
-            self.at(host, id, |queue_lanes, env| {
-                queue_lanes.last_credit.set_all_unknown();
-                let total = queue_lanes.last_credit.total();
-                env.queues.lend(env.cx, id, |queue, _, _| {
-                    queue.entries_mut().set_last_peer_credit(total)
-                });
-            });
-        }
-    }
-
     /// Takes in the unconfirmed messages of a deleted queue's lane.
     pub fn recover_in_transit(&mut self, cx: &Context, queues: &mut QueueSet, meta: &Meta) {
         if let Some(lane) = InTransit::lane_of(meta)
@@ -286,7 +264,7 @@ impl Lanes {
             LanesMail::Homes(mail) => self.on_homes_mail(host, *mail),
             LanesMail::Stopping => {
                 self.drop_holds();
-                self.begin_shutdown(cx, queues);
+                self.begin_shutdown(cx);
             }
             LanesMail::MarksStored(since_ms) => {
                 queues.unchecked_ids().on_marks_stored(cx, since_ms)
@@ -297,6 +275,12 @@ impl Lanes {
             LanesMail::RemoteHome(queue, is_remote) => {
                 queues.remote_homes_mut().set(queue, is_remote)
             }
+            LanesMail::AwaitHome {
+                queue,
+                is_commit,
+                reply,
+            } => queues.remote_homes_mut().hold(queue, is_commit, *reply),
+            LanesMail::HomeReached(number) => queues.remote_homes_mut().on_home_reached(cx, number),
 
             LanesMail::Reauthorize(queue) => {
                 if self.by_queue.contains_key(&queue) {
@@ -500,24 +484,19 @@ impl Lanes {
 
     /// Gives each queue the turn's confirms and commit replies that must wait for its home node.
     #[inline]
-    fn hold_replies_for_homes(
-        &mut self,
-        cx: &mut Context,
-        topology: &Topology,
-        queues: &mut QueueSet,
-    ) {
+    fn hold_replies_for_homes(&mut self, cx: &Context, queues: &mut QueueSet) {
+        for (id, send) in queues.remote_homes_mut().take_sends() {
+            self.by_queue
+                .entry(id)
+                .or_default()
+                .unconfirmed
+                .add_send(send);
+            self.shared.visit_schedule.push(id);
+        }
         for (id, reply) in queues.remote_homes_mut().take_replies() {
-            let mut env = Env {
-                id,
-                cx,
-                topology,
-                queues,
-                shared: &mut self.shared,
-            };
-            let queue_lanes = self.by_queue.entry(id).or_default();
-            let ordering = queue_lanes.ordering.get_or_insert_default();
-            ordering.confirms.hold(&env, reply);
-            env.revisit();
+            let unconfirmed = &mut self.by_queue.entry(id).or_default().unconfirmed;
+            unconfirmed.hold(cx, queues.get(id), reply);
+            self.shared.visit_schedule.push(id);
         }
     }
 
@@ -544,7 +523,7 @@ impl Lanes {
     /// Visits as many queues as fit into one turn, beginning with those that have waited for
     /// capacity on a session.
     fn visit_all(&mut self, cx: &mut Context, topology: &Topology, queues: &mut QueueSet) {
-        self.hold_replies_for_homes(cx, topology, queues);
+        self.hold_replies_for_homes(cx, queues);
         self.schedule_changed_queues(cx, queues);
         cx.storage.seal_volatile();
 
@@ -577,6 +556,7 @@ impl Lanes {
             if queue_lanes.is_empty() {
                 self.by_queue.remove(&id);
             }
+            self.on_gathered(cx, id);
 
             if self.shared.outlets.unsent_bytes() >= BYTES_PER_TURN {
                 break;

@@ -1,5 +1,6 @@
 //! Read-only questions about who uses a queue, and which of its work is unfinished.
 
+use crate::Gate;
 use crate::browse::Browsers;
 use crate::consumers::ConsumerId;
 use crate::counts::Stats;
@@ -88,7 +89,8 @@ impl Activity<'_> {
     /// about to be ready again, nor take an expired or superseded one.
     #[inline]
     pub(crate) fn blocks_departures(&self, turn: &Turn<'_>) -> bool {
-        self.paused
+        // Messages must reach the home of a paused queue, or their producers would wait.
+        (self.paused && !Gate::follows(self.entries))
             || self.entries.consumers().leaving().is_some()
             || self.transactions.is_ending_part(&self.entries.base)
             || self.commands.has_unanswered_move()

@@ -13,6 +13,18 @@ use crate::transactions::Transactions;
 use alloc::collections::BTreeMap;
 use packhorse_model::Head;
 
+/// What a node of a cluster keeps its messages from while it cannot tell whether a consumer waits for
+/// them. Only the queue's home can.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Sparing {
+    /// All rules apply.
+    Nothing,
+    /// Limits and newer values remove no message.
+    FromLimits,
+    /// A time to live that starts when the message is ready does not either.
+    FromExpiry,
+}
+
 /// Compares a queue's ready messages with what its consumers would take.
 pub struct BacklogView<'a> {
     pub(crate) entries: &'a IndexedEntries,
@@ -110,7 +122,8 @@ impl<'a> BacklogView<'a> {
     /// Returns whether a consumer, here or on another node, may be about to take a ready entry.
     pub(crate) fn may_have_demand(&self) -> bool {
         !self.paused
-            && (self.entries.consumers().max_demand() > 0 || self.entries.base.peer_credit() > 0)
+            && (self.entries.consumers().max_demand() > 0
+                || self.entries.base.awaited_elsewhere(Sparing::FromExpiry) > 0)
     }
 
     /// Returns the demand for the entries that are still ready after a round of deliveries.
@@ -123,7 +136,7 @@ impl<'a> BacklogView<'a> {
             .entries
             .consumers()
             .demand(|id, index| !self.entries.has_nothing_for(id, index));
-        if self.entries.base.peer_credit() > 0 {
+        if self.entries.base.awaited_elsewhere(Sparing::FromExpiry) > 0 {
             // A peer renews its credit as its messages are confirmed, so it may take more than it
             // has asked for. It may also stall, so it counts as one blocked consumer.
             demand.remote = MAX_BLOCKED_CREDIT;

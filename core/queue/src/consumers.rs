@@ -15,7 +15,6 @@ pub use pace::Pace;
 use crate::exclusions::Exclusions;
 use crate::footprint::{Empty, Lazy};
 use crate::history::{Chain, Histories, History, NOBODY, NONE};
-use crate::lanes::RemoteEntries;
 use crate::list::{List, Place};
 use crate::retention::Actor;
 use alloc::boxed::Box;
@@ -91,8 +90,6 @@ pub struct Consumers {
     refusing_credit: u64,
     /// The number of consumers that have `refused_below`.
     with_refusals: usize,
-    /// Set while messages from other brokers take turns with the queue's backlog.
-    pub(crate) interleaving: Option<Box<RemoteEntries>>,
     /// The deliveries that are left, while the consumers [take turns](crate::LocalTurns) with those
     /// of other brokers.
     pub(crate) allowance: Option<u64>,
@@ -109,7 +106,6 @@ impl Empty for Consumers {
         withheld_credit: 0,
         refusing_credit: 0,
         with_refusals: 0,
-        interleaving: None,
         allowance: None,
     };
 }

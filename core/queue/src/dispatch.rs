@@ -13,7 +13,6 @@ use crate::footprint::Lazy;
 use crate::history::NONE;
 use crate::indexed::Preferred;
 use crate::input::{Deliver, DeliveryKey, Effect};
-use crate::lanes::{RemoteEntries, Verdict};
 use crate::list::Place;
 use crate::marks::{Marks, SingleMark};
 use crate::planted;
@@ -144,9 +143,6 @@ impl<'a, 't> Dispatcher<'a, 't> {
                 return Offer::Nothing;
             };
 
-            if self.cx.entries.consumers().interleaving.is_some() {
-                return self.offer_interleaved(index, level, place);
-            }
             let place = planted::swap_messages(self.cx.entries, level, sequence, place);
             return self.offer_entry(index, level, place);
         }
@@ -164,20 +160,6 @@ impl<'a, 't> Dispatcher<'a, 't> {
             Preferred::Resident { level, place } => self.offer_entry(index, level, place),
             Preferred::Loading => Offer::Nothing,
         }
-    }
-
-    /// Offers a [remote entry](RemoteEntries) if it is a remote entry's turn, and otherwise the
-    /// entry at `first`.
-    #[cold]
-    fn offer_interleaved(&mut self, index: u32, level: u8, first: Place) -> Offer {
-        let selector = "";
-        let remote_entry =
-            RemoteEntries::choose(self.cx.entries, selector, level, &mut |_, _| Verdict::Take);
-        let offer = self.offer_entry(index, level, remote_entry.unwrap_or(first));
-        if offer == Offer::Given {
-            RemoteEntries::on_delivered(self.cx.entries, selector, remote_entry.is_some());
-        }
-        offer
     }
 
     /// Gives a ready entry to a consumer, or asks for what must be loaded or durable first.

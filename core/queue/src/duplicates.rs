@@ -94,6 +94,30 @@ impl KnownIds<'_> {
         }
     }
 
+    /// Forgets the identity of a message that was removed again without a confirm, so that a resend is
+    /// not taken for a duplicate. A producer's lower numbers become unknown too.
+    pub fn retract(&mut self, identity: Identity, turn: &mut Turn<'_>) {
+        match identity {
+            Identity::Id(id) => self.free(id, turn),
+            Identity::Number(Numbered {
+                producer, number, ..
+            }) => {
+                let producers = &mut self.duplicates.producers;
+                if producers.knows(producer) {
+                    let next = number.saturating_add(1);
+                    let (floor, _) = producers.open(producer, next, next, turn.broker_ms);
+                    turn.batch.push(Op::Producer {
+                        queue: self.queue,
+                        producer,
+                        floor,
+                        stored: None,
+                        at_ms: turn.broker_ms,
+                    });
+                }
+            }
+        }
+    }
+
     /// Returns whether the queue remembers no id.
     #[inline]
     pub fn is_empty(&self) -> bool {

@@ -10,6 +10,7 @@ mod transitions;
 
 pub(crate) use top_priority::HIGHEST_LEVEL;
 
+use crate::backlog::Sparing;
 use crate::consumers::MAX_BLOCKED_CREDIT;
 use crate::counts::PackedCounts;
 use crate::discard::Discards;
@@ -209,10 +210,7 @@ pub struct Entries {
     feeds_quorum_queue: bool,
     /// How many messages consumers on other nodes have asked for.
     peer_credit: u16,
-    /// Like `peer_credit`, but a node that is out of contact counts with its last report.
-    pub(crate) last_peer_credit: u16,
-    /// `last_peer_credit` is recent enough to defer expiry too.
-    pub(crate) is_last_peer_credit_recent: bool,
+    sparing: Sparing,
     /// A non-persistent entry has become ready since the queue was last empty.
     pub(crate) may_have_non_persistent: bool,
     pub(crate) capacity: Capacity,
@@ -253,8 +251,7 @@ impl Entries {
             fans_out: false,
             feeds_quorum_queue: false,
             peer_credit: 0,
-            last_peer_credit: 0,
-            is_last_peer_credit_recent: false,
+            sparing: Sparing::Nothing,
             may_have_non_persistent: false,
             capacity: Capacity::default(),
             levels: Lazy::default(),
@@ -292,13 +289,15 @@ impl Entries {
         self.peer_credit.into()
     }
 
-    /// Returns how many messages must not expire, because consumers on other nodes may wait for them.
-    pub(crate) fn recent_peer_credit(&self) -> u64 {
-        if self.is_last_peer_credit_recent {
-            u64::from(self.last_peer_credit).min(MAX_BLOCKED_CREDIT)
+    /// Returns how many messages a rule must leave alone, because consumers on other nodes wait for
+    /// them or may do so. `needed` is the least sparing that covers that rule.
+    pub(crate) fn awaited_elsewhere(&self, needed: Sparing) -> u64 {
+        let spared = if self.sparing >= needed {
+            MAX_BLOCKED_CREDIT
         } else {
             0
-        }
+        };
+        spared.max(self.peer_credit.into())
     }
 
     /// Notes that a consumer has just returned an entry. A quorum queue redelivers entries in the
@@ -763,26 +762,14 @@ impl Entries {
         Ok(())
     }
 
-    /// Sets how many messages consumers on other nodes were last known to wait for, also on nodes that
-    /// are out of contact. The queue does not drop those. Dispatch after lowering it.
-    pub fn set_last_peer_credit(&mut self, credit: u16) {
-        self.last_peer_credit = credit;
+    /// Sets which rules leave the ready entries alone. Dispatch after lowering it.
+    pub fn set_sparing(&mut self, sparing: Sparing) {
+        self.sparing = sparing;
     }
 
-    /// Returns what [`Self::set_last_peer_credit`] has set.
-    pub fn last_peer_credit(&self) -> u16 {
-        self.last_peer_credit
-    }
-
-    /// Sets whether [`Self::last_peer_credit`] also keeps messages from expiring. Dispatch after
-    /// clearing it.
-    pub fn set_last_peer_credit_recent(&mut self, is_recent: bool) {
-        self.is_last_peer_credit_recent = is_recent;
-    }
-
-    /// Returns what [`Self::set_last_peer_credit_recent`] has set.
-    pub fn is_last_peer_credit_recent(&self) -> bool {
-        self.is_last_peer_credit_recent
+    /// Returns what [`Self::set_sparing`] has set.
+    pub fn sparing(&self) -> Sparing {
+        self.sparing
     }
 
     /// Returns whether a non-persistent entry has become ready since the queue was last empty.

@@ -9,6 +9,7 @@ mod scheduling;
 
 pub(crate) use ready::Preferred;
 
+use crate::backlog::Sparing;
 use crate::consumers::{ConsumerId, Consumers};
 use crate::counts::PackedCounts;
 use crate::discard::DiscardReason;
@@ -503,7 +504,8 @@ impl IndexedEntries {
     /// Returns whether consumers on other nodes get every ready message of a last-value queue, even
     /// a superseded one, because they were waiting before it arrived.
     pub(crate) fn sends_superseded_to_peers(&self) -> bool {
-        self.base.peer_credit() > 0 && self.matching().delivers_superseded()
+        self.base.awaited_elsewhere(Sparing::FromLimits) > 0
+            && self.matching().delivers_superseded()
     }
 
     /// Returns whether superseded messages must be removed before any message leaves.

@@ -12,7 +12,6 @@
 
 mod arrive;
 mod cursor;
-mod interleaving;
 mod leave;
 mod resolve;
 mod view;
@@ -21,8 +20,6 @@ pub(crate) use arrive::Arrivals;
 pub use arrive::{Arrival, Arrived};
 pub(crate) use cursor::Returns;
 pub use cursor::{Backlog, LaneCursor};
-pub use interleaving::Interleaving;
-pub(crate) use interleaving::{RemoteEntries, Verdict};
 pub use leave::{Departed, Departure, Departures};
 pub use resolve::{Reclaim, Resolved};
 pub use view::LanesMut;

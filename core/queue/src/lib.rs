@@ -93,7 +93,7 @@ mod verdict;
 mod waits;
 
 pub use activity::Activity;
-pub use backlog::BacklogView;
+pub use backlog::{BacklogView, Sparing};
 pub use consumers::{ConsumerId, Consumers, Pace};
 pub use counts::Stats;
 pub use discard::{DiscardReason, Discards};
@@ -105,8 +105,8 @@ pub use indexed::IndexedEntries;
 pub use input::{Answer, Deliver, DeliveryKey, Effect, Enqueue, Gathered, Input, Relocation, Turn};
 pub use inspect::EntryView;
 pub use lanes::{
-    Arrival, Arrived, Backlog, Departed, Departure, Departures, Interleaving, LaneCursor, Lanes,
-    LanesMut, Reclaim, Resolved,
+    Arrival, Arrived, Backlog, Departed, Departure, Departures, LaneCursor, Lanes, LanesMut,
+    Reclaim, Resolved,
 };
 pub use latency::{Histogram, Latency};
 pub use limits::{Capacity, Limit, OpenWork, Overflow};

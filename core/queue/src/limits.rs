@@ -136,7 +136,8 @@ impl Limits {
 pub struct Capacity {
     counts: PackedCounts,
     limits: Limits,
-    /// The messages and bytes of the fullest subscription, if the queue fans out.
+    /// What counts against the limits, but is not in this queue: the fullest subscription of one that
+    /// fans out, or the messages on the other nodes of a cluster.
     downstream: Usage,
 }
 
@@ -167,8 +168,25 @@ impl Capacity {
     pub(crate) fn ready_and_staged(&self) -> Usage {
         let measured = self.counts.bodies.ready() + self.counts.bodies.staged();
         Usage {
-            messages: self.counts.of(State::Available) + self.counts.of(State::Staged),
-            bytes: measured + self.counts.unmeasured_bytes(),
+            messages: self.counts.of(State::Available)
+                + self.counts.of(State::Staged)
+                + self.downstream.messages,
+            bytes: measured + self.counts.unmeasured_bytes() + self.downstream.bytes,
+        }
+    }
+
+    /// Returns whether the limits count only ready messages.
+    pub fn counts_only_ready(&self) -> bool {
+        self.limits.is_ready_only
+    }
+
+    /// Returns the messages and bytes that a new message is added to when it is checked.
+    pub fn usage(&self) -> (u64, u64) {
+        if self.limits.is_ready_only {
+            let Usage { messages, bytes } = self.ready_and_staged();
+            (messages, bytes)
+        } else {
+            self.occupancy()
         }
     }
 
@@ -296,8 +314,13 @@ impl Capacity {
         !may_drop && self.full_for(length).is_none()
     }
 
-    /// Sets the `(messages, bytes)` of the fullest subscription that this queue fans out to. They
-    /// count against this queue's limits.
+    /// Returns what [`Capacity::set_downstream`] has set.
+    pub fn downstream(&self) -> (u64, u64) {
+        (self.downstream.messages, self.downstream.bytes)
+    }
+
+    /// Sets the `(messages, bytes)` that count against this queue's limits although they are elsewhere:
+    /// in the fullest subscription that it fans out to, or on other nodes.
     pub fn set_downstream(&mut self, occupancy: (u64, u64)) {
         let (messages, bytes) = occupancy;
         self.downstream = Usage { messages, bytes };

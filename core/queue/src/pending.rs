@@ -1,6 +1,7 @@
 //! The work of a dispatch other than deliveries. A queue in which messages simply flow has none.
 
 use crate::Gate;
+use crate::backlog::Sparing;
 use crate::browse::{Browsers, Browsing};
 use crate::consumers::Demand;
 use crate::context::Context;
@@ -82,8 +83,7 @@ impl PendingWork<'_, '_> {
     #[cold]
     pub(crate) fn trim_backlog(&mut self, demand: Demand, mut work: u32) -> bool {
         let cx = &mut self.cx;
-        let remote = demand.remote.max(cx.entries.base.recent_peer_credit());
-        let awaited = Demand { remote, ..demand }.total();
+        let awaited = demand.total();
         let has_started_all = cx
             .entries
             .start_deferred_expiry(awaited, &mut work, cx.turn);
@@ -106,8 +106,8 @@ impl PendingWork<'_, '_> {
             cx.entries.sends_superseded_to_peers() && ready_before <= demand.waiting();
         if !keeps_values {
             let progress = supersede(cx, self.contents, self.relocations);
-            let has_credit =
-                cx.entries.consumers().credit() > 0 || cx.entries.base.peer_credit() > 0;
+            let has_credit = cx.entries.consumers().credit() > 0
+                || cx.entries.base.awaited_elsewhere(Sparing::FromLimits) > 0;
             cx.entries
                 .matching_mut()
                 .set_delivers_superseded(progress == Progress::Done && has_credit);

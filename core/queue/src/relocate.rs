@@ -15,6 +15,7 @@ mod retries;
 pub(crate) use answers::RelocationAnswers;
 pub(crate) use retries::Target;
 
+use crate::backlog::Sparing;
 use crate::consumers::{Demand, MAX_BLOCKED_CREDIT};
 use crate::context::Context;
 use crate::discard::DiscardReason;
@@ -443,8 +444,8 @@ impl Relocations {
     /// Returns whether the queue must drop an entry, and can.
     pub(crate) fn may_drop(&self, entries: &Entries, demand: Demand) -> bool {
         // With faster links, the consumers would already have the entries that they wait for.
-        let peer_credit = entries.peer_credit().max(entries.last_peer_credit.into());
-        let awaited = demand.blocked + u64::from(peer_credit).min(MAX_BLOCKED_CREDIT);
+        let elsewhere = entries.awaited_elsewhere(Sparing::FromLimits);
+        let awaited = demand.blocked + elsewhere.min(MAX_BLOCKED_CREDIT);
         if entries.counts().of(State::Available) <= awaited {
             return false;
         }

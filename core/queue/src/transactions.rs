@@ -223,7 +223,7 @@ impl Transactions {
     }
 
     /// The lowest sequence number that a commit in progress may still add.
-    pub(crate) fn first_drawn(&self) -> Option<Sequence> {
+    pub fn first_drawn(&self) -> Option<Sequence> {
         self.drawn.first().copied()
     }
 

@@ -221,6 +221,8 @@ impl Executor<'_> {
         if let Some(gate) = Gate::of(queue)
             && gate.is_homed
             && Gate::blocks(queue, entry.sequence)
+            && (gate.home != Some(self.cx.storage.broker_id())
+                || queue.indexed().consumer_ids().next().is_some())
         {
             return Some(Cause::Home(
                 gate.home
@@ -334,7 +336,7 @@ impl Executor<'_> {
 fn cause_for_all(queue: &Queue) -> Option<Cause> {
     let has_no_taker = queue.indexed().consumer_ids().next().is_none()
         && !queue.indexed().has_groups()
-        && Gate::of(queue).is_none();
+        && Gate::of(queue).is_none_or(|gate| gate.home.is_some() && gate.only_from.is_none());
     if queue.is_paused() {
         Some(Cause::Paused)
     } else if has_no_taker {

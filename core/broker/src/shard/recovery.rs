@@ -201,7 +201,6 @@ fn finish_recovery(owners: &mut Owners, connections: &mut Connections) {
         queues,
     };
     lanes.route_topics(&mut host, &Pattern::any());
-    lanes.finish_recovery(&mut host);
     owners.deliver_events(connections);
 
     connections

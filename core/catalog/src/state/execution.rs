@@ -229,10 +229,11 @@ impl Execution<'_> {
         match key.kind {
             Kind::Queue => {
                 pending.push(Key::new(Kind::DeclaredQueue, name));
-                pending.push(Key::new(Kind::Home, name));
+                pending.push(key.home());
                 pending.extend(records.bindings(End::TargetQueue, name));
                 pending.extend(self.anycast_rule(name));
             }
+            Kind::Subscription => pending.push(key.home()),
             // The claim on a declaration stands for the whole exclusive queue.
             Kind::DeclaredQueue if old.is_some_and(|record| record.holder.is_some()) => {
                 pending.push(Key::new(Kind::Queue, name));

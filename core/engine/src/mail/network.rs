@@ -233,6 +233,14 @@ pub enum LanesMail {
     IdFreed(QueueId, DuplicateId),
     /// Whether replies to the producers of a queue wait for another node.
     RemoteHome(QueueId, bool),
+    /// To a queue's shard: sends `reply` when the queue's home has the messages that are in it now.
+    AwaitHome {
+        queue: QueueId,
+        is_commit: bool,
+        reply: Box<super::Due>,
+    },
+    /// The answer to one of the [`LanesMail::AwaitHome`] that the reply with this number waits for.
+    HomeReached(u64),
     /// The bridges whose queues keep their messages on this node while it is being drained.
     Retaining(Arc<[Terms]>),
     /// Registry only: these nodes have stored subscriptions in the shared database, which a message

@@ -4,14 +4,16 @@
 mod intake;
 
 use super::driver::Driver;
+use super::limits::Finality;
 use super::publish::Publisher;
+use super::remote_homes::{ForwardedSend, RefusableSender};
 use crate::context::Context;
 use crate::mail::{
     Answer, Completion, CopyVerdict, Message, Pacing, Payload, Receipt, RoundMail, RoutedSend,
 };
 use crate::publish::{LastRound, Outcome, SharedBody, annotate, send_to_targets};
 use crate::topology::Route;
-use packhorse_model::{EntryKey, Head, Identity, Overlay, QueueId, QueueKind};
+use packhorse_model::{EntryKey, Head, Identity, Overlay, QueueId, QueueKind, Sequence};
 use packhorse_queue::{Enqueue, Input};
 
 /// A queue of this shard that has checked its copy.
@@ -92,7 +94,16 @@ impl Copier<'_> {
         let mut awaits_store = false;
         for target in self.checked.drain(..) {
             let Some(slot) = target.slot else { continue };
-            delay_confirm(publisher, cx, slot, &target.verdict, send, payload.length());
+            let sequence = publisher.driver.slots[slot].entries().next_sequence();
+            delay_confirm(
+                publisher,
+                cx,
+                slot,
+                sequence,
+                &target.verdict,
+                send,
+                payload.length(),
+            );
 
             if target.verdict.is_dead_lettered() {
                 let mut copy = copy_for(target.queue);
@@ -187,12 +198,13 @@ fn store_copy(
 }
 
 /// Gives a queue its own answer to send, if its verdict delays the confirm. The producer's shard
-/// combines all answers to the message.
+/// combines all answers to the message. `sequence` is that of the copy, if there is one.
 #[inline]
 fn delay_confirm(
     publisher: &mut Publisher<'_>,
     cx: &mut Context,
     slot: usize,
+    sequence: Sequence,
     verdict: &CopyVerdict,
     send: &RoutedSend,
     length: u64,
@@ -201,37 +213,49 @@ fn delay_confirm(
         return;
     }
 
-    let slots = &mut publisher.driver.slots;
     let mut completion = Completion::Enqueue {
         from: send.link,
         confirm: send.delayable_tag(),
     };
     if matches!(verdict, CopyVerdict::AcceptedAsExcess) {
-        let overflows = &mut publisher.backpressure.overflows;
-        overflows.add_excess(cx, slots, slot, length, send.pacing, &mut completion);
+        publisher.add_excess(cx, slot, length, send.pacing, &mut completion);
     }
-
-    let Completion::Enqueue {
-        confirm: Some(tag), ..
-    } = completion
-    else {
+    let Completion::Enqueue { confirm, .. } = completion else {
         return;
     };
-    let queue = slots[slot].id();
-    if matches!(verdict, CopyVerdict::Duplicate)
-        && let Some(id) = send.duplicate_id
-    {
-        let receipt = Receipt {
-            link: send.link,
-            tag,
-        };
-        publisher
-            .reservations
-            .confirm_duplicate(cx, queue, &Identity::Id(id), receipt);
-    } else if publisher.driver.remote_homes.contains(queue) {
-        publisher.driver.remote_homes.confirm(queue, send.link, tag);
-    } else {
-        cx.outbox.answer(send.link, Answer::confirmed(tag));
+
+    let identity = send.duplicate_id.map(Identity::Id);
+    if matches!(verdict, CopyVerdict::Duplicate) {
+        if let (Some(identity), Some(tag)) = (identity, confirm) {
+            let link = send.link;
+            publisher.confirm_duplicate(cx, slot, &identity, Receipt { link, tag });
+        }
+        return;
+    }
+
+    let driver = &mut *publisher.driver;
+    if !driver.awaits_home(slot) {
+        if let Some(tag) = confirm {
+            cx.outbox.answer(send.link, Answer::confirmed(tag));
+        }
+        return;
+    }
+
+    let queue = &driver.slots[slot];
+    let sender = match Finality::of(send) {
+        Finality::Refusable => RefusableSender::of(queue, send.link, confirm, send.pacing),
+        Finality::Final => None,
+    };
+    let forwarded = ForwardedSend {
+        sequence,
+        identity,
+        sender,
+    };
+    driver.remote_homes.note_send(queue.id(), forwarded);
+    if let Some(tag) = confirm {
+        driver
+            .remote_homes
+            .confirm(queue.id(), sequence, send.link, tag);
     }
 }
 

@@ -10,13 +10,12 @@ use super::watch::Watches;
 use crate::context::Context;
 use crate::delivery_marker::DeliveryMarker;
 use crate::topology::Topology;
-use packhorse_model::{OnFull, QueueId, SortedSet};
+use packhorse_model::OnFull;
 
 /// The owners that act before or after a queue's dispatch.
 pub(super) struct Dispatcher<'a> {
     pub(super) publisher: Publisher<'a>,
     pub(super) watches: &'a mut Watches,
-    pub(super) exclusive: &'a SortedSet<QueueId>,
     pub(super) lapse_marks: &'a mut LapseMarks,
     pub(super) memory: &'a mut Memory,
     pub(super) lists: &'a mut Lists,
@@ -30,8 +29,7 @@ impl Dispatcher<'_> {
     #[inline]
     pub(super) fn dispatch_queue(&mut self, cx: &mut Context, topology: &Topology, slot: usize) {
         if cx.network.cluster.is_some() {
-            self.watches
-                .await_home(cx, &mut self.publisher.driver.slots[slot], self.exclusive);
+            self.watches.await_home(cx, self.publisher.driver, slot);
         }
         let queue = &self.publisher.driver.slots[slot];
         if queue.capacity().on_full() == OnFull::DropOldest {

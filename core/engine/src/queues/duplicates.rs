@@ -7,10 +7,12 @@ use super::slots::Slots;
 use crate::context::{Context, Notice};
 use crate::error::{Error, ErrorKind};
 use crate::mail::{
-    Answer, Completion, LinkRef, Message, Numbering, OnDuplicate, OnRefusal, OpenStep, Receipt,
+    Answer, Completion, Due, LinkRef, Message, Numbering, OnDuplicate, OnRefusal, OpenStep,
+    Receipt, STORE_OUTBOX,
 };
+use packhorse_content::stored_duplicate_id;
 use packhorse_model::{DuplicateId, Identity, Planted, QueueId, SortedSet, TxnId, planted};
-use packhorse_queue::{self as queue, Input, Known, KnownIds};
+use packhorse_queue::{self as queue, Gate, Input, Known, KnownIds};
 use packhorse_txn::Cause;
 use std::collections::BinaryHeap;
 
@@ -111,6 +113,20 @@ impl Publisher<'_> {
             };
             cx.send_when_durable(link.shard, step.of(link));
         }
+    }
+
+    /// Returns whether a queue has stored a message with this id.
+    pub fn has_id(&mut self, cx: &mut Context, queue: QueueId, id: DuplicateId) -> bool {
+        let lookup = Input::Look {
+            identity: Identity::Id(id),
+            txn: None,
+        };
+        self.driver.slots.find(queue).is_some_and(|slot| {
+            matches!(
+                self.driver.apply(cx, slot, lookup),
+                queue::Answer::Known(Known::Stored)
+            )
+        })
     }
 
     /// Returns whether a message from another node is a duplicate of one that the queue has stored.
@@ -234,7 +250,15 @@ impl Publisher<'_> {
         let queue::Answer::Known(known) = self.driver.apply(cx, slot, lookup) else {
             unreachable!("a queue answers a lookup with what it knows")
         };
-        known
+        match *identity {
+            Identity::Id(id)
+                if known == Known::Stored && self.is_left_to_home(slot, id, message) =>
+            {
+                KnownIds::from(&mut self.driver.slots[slot]).free(id, &mut cx.storage.turn(cx.now));
+                Known::New
+            }
+            _ => known,
+        }
     }
 
     /// Returns whether the queue has stored the message before, and logs it if so. Fails if the
@@ -323,6 +347,36 @@ impl Publisher<'_> {
         Err(Rejection { error, cause })
     }
 
+    /// Confirms a duplicate when its original is durable, and has reached the queue's home.
+    pub(super) fn confirm_duplicate(
+        &mut self,
+        cx: &mut Context,
+        slot: usize,
+        identity: &Identity,
+        receipt: Receipt,
+    ) {
+        let queue = self.driver.slots[slot].id();
+        if self.driver.awaits_home(slot) && receipt.link.connection != STORE_OUTBOX {
+            let confirm = Due::confirm(receipt.link, receipt.tag);
+            self.driver.remote_homes.hold(queue, false, confirm);
+        } else {
+            self.reservations
+                .confirm_duplicate(cx, queue, identity, receipt);
+        }
+    }
+
+    /// Returns whether a message whose id this node has seen goes on to the queue's home all the same.
+    /// The home may have freed the id while it could not reach this node.
+    #[cold]
+    fn is_left_to_home(&self, slot: usize, id: DuplicateId, message: &Message<'_>) -> bool {
+        let queue = &self.driver.slots[slot];
+        let stated = || stored_duplicate_id(&message.head, message.payload.bytes()?);
+        transaction_of(message).is_none()
+            && Gate::of(queue).is_some_and(|gate| gate.home_checks_ids)
+            && !self.unchecked_ids.covers(queue.id(), &message.head)
+            && stated() == Some(id)
+    }
+
     /// Completes the publish of a duplicate without storing it. The confirm waits until the
     /// original is durable.
     #[cold]
@@ -339,12 +393,7 @@ impl Publisher<'_> {
             Completion::Enqueue {
                 from,
                 confirm: Some(tag),
-            } => {
-                let queue = self.driver.slots[slot].id();
-                let receipt = Receipt { link: from, tag };
-                self.reservations
-                    .confirm_duplicate(cx, queue, identity, receipt);
-            }
+            } => self.confirm_duplicate(cx, slot, identity, Receipt { link: from, tag }),
             Completion::Enqueue { confirm: None, .. } => {}
             Completion::Stage(txn) => {
                 let bytes = message.payload.length();

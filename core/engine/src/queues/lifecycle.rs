@@ -80,6 +80,7 @@ impl Lifecycle<'_> {
             self.driver.slots.wake(slot);
         }
         self.watches.add_queue(id);
+        self.watches.await_home(cx, self.driver, slot);
     }
 
     /// Adds a new queue of this shard, and tells all shards. Unless it is transient, its record

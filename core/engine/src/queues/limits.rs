@@ -1,17 +1,18 @@
 //! Limits on publishing: which messages a queue refuses, and how their producers learn of it.
 
 use super::driver::Driver;
+use super::remote_homes::RefusableSender;
 use super::seals::is_refusable;
 use super::staged::fail_for_deletion;
 use crate::context::{Context, Notice};
 use crate::error::{Error, ErrorKind};
 use crate::mail::{
-    AGENT, Answer, Completion, CoordinatorInput, Message, PUBLICATION_LINK, Pacing, Payload,
-    STORE_OUTBOX,
+    AGENT, Answer, Completion, CoordinatorInput, Message, OnRefusal, PUBLICATION_LINK, Pacing,
+    Payload, RoutedSend, STORE_OUTBOX,
 };
 use packhorse_content::view::{Delivery, Outgoing};
 use packhorse_model::{Head, QueueId, QueueKind, QueueName};
-use packhorse_queue::{Input, Limit, Queue};
+use packhorse_queue::{Gate, Input, Limit, Queue};
 use packhorse_txn::Cause;
 
 /// Why a queue does not take a message.
@@ -187,12 +188,43 @@ fn cause_of_refusal(queue: &Queue, message: &Message<'_>) -> Cause {
     }
 }
 
+/// Whether a queue that has accepted a message may still refuse it, as its home on another node does.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Finality {
+    Refusable,
+    /// Other queues store their copies only if this one does, or the confirm cannot wait.
+    Final,
+}
+
+impl Finality {
+    pub(super) fn of(send: &RoutedSend) -> Finality {
+        let can_wait = send.confirm.is_none() || send.may_delay_confirm;
+        if can_wait && send.on_refusal == OnRefusal::StoreOthers {
+            Finality::Refusable
+        } else {
+            Finality::Final
+        }
+    }
+}
+
+/// Returns whether the queue's home checks the message against the limits. This node knows only
+/// how full the home was a moment ago.
+fn is_checked_by_home(queue: &Queue, message: &Message<'_>, finality: Finality) -> bool {
+    let Completion::Enqueue { from, confirm } = message.completion else {
+        return false;
+    };
+    finality == Finality::Refusable
+        && Gate::follows(queue.indexed())
+        && RefusableSender::of(queue, from, confirm, message.pacing).is_some()
+}
+
 /// Checks a message against the limits of its queue, the disk, and the memory for transactions.
 #[inline(always)]
 pub(super) fn check_limits(
     cx: &Context,
     queue: &Queue,
     message: &Message<'_>,
+    finality: Finality,
 ) -> Result<(), Rejection> {
     if queue.policy().has_provisional_ttl
         && (is_refusable(message) || matches!(message.completion, Completion::Stage(_)))
@@ -202,6 +234,7 @@ pub(super) fn check_limits(
 
     if queue.capacity().limited()
         && let Some(limit) = refusing_limit(queue, message)
+        && !is_checked_by_home(queue, message, finality)
     {
         let cause = cause_of_refusal(queue, message);
         return Err(Rejection::full(describe_full(queue, limit), cause));

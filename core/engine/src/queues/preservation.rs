@@ -1,5 +1,5 @@
 //! Stores the non-persistent messages that a node of a cluster still has at the end of a graceful
-//! shutdown, because no other node has taken them.
+//! shutdown, so that a rolling restart keeps them.
 //!
 //! Each gets a persistent copy at the end of its queue. Only the store learns of the copies, so they
 //! count against no limit now. The originals end with the process.
@@ -143,8 +143,7 @@ impl Survey {
     /// Returns whether copies that are duplicates or out of order could push a persistent message out.
     fn may_displace(&self, queue: &Queue) -> bool {
         // A home takes the copies even if it is full.
-        let has_home = Gate::wants_home(queue) || Gate::of(queue).is_some();
-        has_home || self.last_persistent.is_some()
+        Gate::is_homed(queue) || self.last_persistent.is_some()
     }
 }
 
@@ -512,7 +511,7 @@ fn report(cx: &mut Context, queue: &Queue, remaining: &Remaining) {
 
     if *stored > 0 {
         cx.outbox.info(format!(
-            "queue {name:?}: storing {stored} non-persistent messages that no other node has taken"
+            "queue {name:?}: storing {stored} non-persistent messages"
         ));
     }
     let passed_over = remaining.passed_over();

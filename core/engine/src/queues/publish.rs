@@ -7,8 +7,9 @@ use super::backpressure::Backpressure;
 use super::copies::{enqueue_copy, remember_identity};
 use super::driver::Driver;
 use super::duplicates::IdBudget;
-use super::limits::{Rejection, check_limits, header_bytes};
+use super::limits::{Finality, Rejection, check_limits, header_bytes};
 use super::overflow::blocks;
+use super::remote_homes::{ForwardedSend, RefusableSender};
 use super::slots::Admission;
 use super::topics::{Topics, TopicsMut};
 use super::unchecked_ids::UncheckedIds;
@@ -152,7 +153,7 @@ impl Publisher<'_> {
                 .waiting
                 .reject_at_hard_limit(cx, self.driver, slot, message);
         }
-        if let Err(rejection) = check_limits(cx, queue, message) {
+        if let Err(rejection) = check_limits(cx, queue, message, Finality::Refusable) {
             return self.reject(cx, slot, rejection, message);
         }
 
@@ -222,21 +223,45 @@ impl Publisher<'_> {
         }
 
         let is_excess = blocks(queue);
-        if let Err(rejection) = self.check_without_credit(cx, slot, message, is_excess) {
+        if let Err(rejection) =
+            self.check_without_credit(cx, slot, message, is_excess, Finality::Refusable)
+        {
             return self.reject(cx, slot, rejection, message);
         }
 
         if is_excess {
-            self.backpressure.overflows.add_excess(
-                cx,
-                &mut self.driver.slots,
-                slot,
-                message.payload.length(),
-                message.pacing,
-                &mut message.completion,
-            );
+            let length = message.payload.length();
+            self.add_excess(cx, slot, length, message.pacing, &mut message.completion);
         }
         self.accept(cx, slot, message);
+    }
+
+    /// Charges a message to a full queue's overflow allowance, which may take its confirm out of
+    /// `completion`. A confirm that waits for a home stays, because the home waits for capacity.
+    #[cold]
+    pub(super) fn add_excess(
+        &mut self,
+        cx: &mut Context,
+        slot: usize,
+        length: u64,
+        pacing: Pacing,
+        completion: &mut Completion,
+    ) {
+        let mut unconfirmed = *completion;
+        let completion = match &mut unconfirmed {
+            Completion::Enqueue { confirm, .. }
+                if self
+                    .driver
+                    .remote_homes
+                    .contains(self.driver.slots[slot].id()) =>
+            {
+                *confirm = None;
+                &mut unconfirmed
+            }
+            _ => completion,
+        };
+        let overflows = &mut self.backpressure.overflows;
+        overflows.add_excess(cx, &mut self.driver.slots, slot, length, pacing, completion);
     }
 
     /// Checks the limits for a message whose producer has no credit from this queue. `is_excess`
@@ -248,6 +273,7 @@ impl Publisher<'_> {
         slot: usize,
         message: &Message<'_>,
         is_excess: bool,
+        finality: Finality,
     ) -> Result<(), Rejection> {
         let slots = &mut self.driver.slots;
         let Backpressure {
@@ -256,7 +282,7 @@ impl Publisher<'_> {
             ..
         } = self.backpressure;
 
-        if let Err(rejection) = check_limits(cx, &slots[slot], message) {
+        if let Err(rejection) = check_limits(cx, &slots[slot], message, finality) {
             refusals.on_rejected(slot, &slots[slot], message);
             return Err(rejection);
         }
@@ -306,7 +332,7 @@ impl Publisher<'_> {
             return Err(Rejection::at_hard_limit(queue, copy.payload.length()));
         }
         let is_excess = blocks(queue);
-        self.check_without_credit(cx, slot, copy, is_excess)?;
+        self.check_without_credit(cx, slot, copy, is_excess, Finality::of(send))?;
 
         if let Some(unchecked) = send.unchecked_id
             && unchecked.concerns(id)
@@ -316,7 +342,7 @@ impl Publisher<'_> {
 
         if is_excess {
             Ok(CopyVerdict::AcceptedAsExcess)
-        } else if self.driver.remote_homes.contains(id) {
+        } else if self.driver.awaits_home(slot) {
             Ok(CopyVerdict::AcceptedForHome)
         } else {
             Ok(CopyVerdict::Accepted)
@@ -390,6 +416,22 @@ impl Publisher<'_> {
             Completion::Stage(txn) => self.driver.stage(cx, slot, txn, message),
             Completion::Enqueue { from, confirm } => {
                 let id = self.driver.slots[slot].id();
+                // A row of the outbox must be deleted in the batch of its message.
+                let awaits_home = self.driver.awaits_home(slot) && from.connection != STORE_OUTBOX;
+                if awaits_home {
+                    let queue = &self.driver.slots[slot];
+                    let sequence = queue.entries().next_sequence();
+                    let send = ForwardedSend {
+                        sequence,
+                        identity: message.identity,
+                        sender: RefusableSender::of(queue, from, confirm, message.pacing),
+                    };
+                    self.driver.remote_homes.note_send(id, send);
+                    if let Some(tag) = confirm {
+                        self.driver.remote_homes.confirm(id, sequence, from, tag);
+                    }
+                }
+
                 let must_wait = match id.kind() {
                     QueueKind::Topic => {
                         let mut body = SharedBody::default();
@@ -401,13 +443,7 @@ impl Publisher<'_> {
                 };
 
                 match confirm {
-                    // A row of the outbox must be deleted in the batch of its message.
-                    Some(tag)
-                        if self.driver.remote_homes.contains(id)
-                            && from.connection != STORE_OUTBOX =>
-                    {
-                        self.driver.remote_homes.confirm(id, from, tag)
-                    }
+                    _ if awaits_home => {}
                     Some(tag) if must_wait => cx.storage.confirm(from, tag, &mut cx.outbox),
                     Some(tag) => cx.outbox.answer(from, Answer::confirmed(tag)),
                     None => {}

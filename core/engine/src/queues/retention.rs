@@ -67,7 +67,7 @@ pub(super) fn note_fetched(cx: &Context, queue: &mut Queue) {
         nodes.push((*node, member.path.is_some()));
     }
 
-    let has_home = Gate::wants_home(queue) || Gate::of(queue).is_some();
+    let has_home = Gate::is_homed(queue);
     queue.retention_mut().note_fetched(&nodes, has_home);
 }
 

@@ -1,10 +1,11 @@
 //! Tracks which queues have changed and how many messages their consumers want. The lanes, which
 //! transfer messages between brokers, use this to decide what to move.
 
+use super::driver::Driver;
 use crate::context::Context;
 use crate::per_slot::PerSlot;
-use packhorse_model::{OnFull, QueueId, SortedSet};
-use packhorse_queue::{Gate, Queue};
+use packhorse_model::{NO_HOME, OnFull, QueueId, QueueKind, is_system_queue};
+use packhorse_queue::{Gate, Queue, Sparing};
 
 /// The longest time that a consumer's drain waits for messages from other brokers.
 pub const POLL_WAIT_MS: u64 = 2_000;
@@ -72,21 +73,30 @@ pub fn capacity_for_peers(queue: &Queue, mean_bytes: u64) -> u64 {
     by_count.min(by_size)
 }
 
-/// Returns whether a queue must not deliver until the cluster has chosen its home node.
-///
-/// If the queue `is_exclusive` to one connection, its consumers are all on one node. They need no
-/// home to take turns, and so do not depend on the log.
-pub fn needs_home(cx: &Context, queue: &Queue, is_exclusive: bool) -> bool {
-    if !Gate::wants_home(queue) {
-        return false;
-    }
+/// Returns whether all messages of a queue must pass through one node of the cluster, its home.
+pub fn needs_home(cx: &Context, queue: &Queue) -> bool {
     let Some(cluster) = &cx.network.cluster else {
         return false;
     };
+    let moves_between_nodes = match queue.id().kind() {
+        _ if queue.id().is_transient() => return false,
+        QueueKind::Queue if !is_system_queue(queue.name().as_str()) => cluster.redistribute,
+        QueueKind::Subscription => true,
+        _ => return false,
+    };
 
     let policy = queue.policy();
-    let spans_nodes = !is_exclusive || policy.last_value_key.is_some();
-    policy.home.is_some() || (cluster.redistribute && spans_nodes)
+    match policy.home.as_deref() {
+        None => moves_between_nodes,
+        // A spread queue could not keep the promise of these features.
+        Some(NO_HOME) => {
+            moves_between_nodes
+                && (policy.exclusive
+                    || policy.last_value_key.is_some()
+                    || queue.indexed().exclusive_consumer().is_some())
+        }
+        Some(_) => true,
+    }
 }
 
 #[derive(Debug, Default)]
@@ -101,19 +111,15 @@ impl Watches {
         self.changed.push(id);
     }
 
-    /// Stops the deliveries of a queue that newly needs a home node, and reports the queue to the
-    /// lanes, which decide when it may deliver again.
-    pub(super) fn await_home(
-        &mut self,
-        cx: &Context,
-        queue: &mut Queue,
-        exclusive: &SortedSet<QueueId>,
-    ) {
-        if Gate::wants_home(queue)
-            && !Gate::of(queue).is_some_and(|gate| gate.is_homed)
-            && needs_home(cx, queue, exclusive.contains(&queue.id()))
-        {
+    /// Holds the deliveries and confirms of a queue that newly needs a home, and reports the queue to the
+    /// lanes, which decide when they may go on.
+    #[inline]
+    pub(super) fn await_home(&mut self, cx: &mut Context, driver: &mut Driver, slot: usize) {
+        let queue = &mut driver.slots[slot];
+        if !Gate::is_homed(queue) && needs_home(cx, queue) {
             Gate::closed().install(queue);
+            queue.entries_mut().set_sparing(Sparing::FromExpiry);
+            driver.remote_homes.announce(cx, queue.id(), true);
             self.changed.push(queue.id());
         }
     }

@@ -92,7 +92,7 @@ impl Record {
 
 impl SubscriptionKey {
     /// Returns the key in the catalog, whose name is `CLIENT/NAME`, or `NAME` without a client id.
-    pub(crate) fn record_key(&self) -> Key {
+    pub fn record_key(&self) -> Key {
         let parts = self.client_id.iter().chain([&self.name]);
         let escaped = parts.map(|part| part.replace('%', "%25").replace('/', "%2F"));
         Key::new(Kind::Subscription, &Vec::from_iter(escaped).join("/"))

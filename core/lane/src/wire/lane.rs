@@ -15,6 +15,9 @@ wire_enum! {
         3 => Chunk { epoch: u64, number: u64, bytes: &'a [u8] },
         /// The source's queue is deleted, so the lane will never be used again.
         4 => Forget,
+        /// Between nodes: a client's message on its way to the queue's home, which checks it under
+        /// `id`, and refuses it at a limit if it `is_refusable`.
+        5 => Send { id: Option<[u8; 16]>, is_refusable: bool, transfer: Transfer<'a> },
     }
 }
 
@@ -93,6 +96,10 @@ wire_enum! {
         2 => TooLarge,
         /// It names a sender that the bridge's user may not speak for.
         3 => Sender,
+        /// The queue's home has as many messages as it may, and rejects others.
+        4 => TooManyMessages,
+        /// The queue's home rejects a message of this size.
+        5 => TooManyBytes,
     }
 }
 

@@ -10,7 +10,7 @@ wire_struct! {
     pub struct OrderReport {
         /// The sender is the queue's home.
         pub is_home: bool,
-        /// The sender's settings or consumers need a home.
+        /// The queue's settings or consumers on the sender call for a home.
         pub wants_home: bool,
         /// The sender's settings name it as the home.
         pub is_preferred: bool,
@@ -35,5 +35,28 @@ wire_struct! {
         pub returns: bool,
         /// The sender has seen `hands_over`, and will send nothing back.
         pub takes_over: bool,
+        /// Numbers a recall that the receiver must answer. 0 if there is none.
+        pub recall: u64,
+        /// The latest recall that the sender has acted on.
+        pub recalled: u64,
+        /// The sender has several consumers, so that their messages have no single order.
+        pub has_rivals: bool,
+        /// The sender's next messages may have been confirmed or committed already. The home must not make
+        /// them wait at a limit, or drop others for them.
+        pub sends_accepted: bool,
+    }
+}
+
+wire_struct! {
+    /// What counts against a queue's limits outside the receiver's node. A home reports all of that, and
+    /// another node what it has borrowed.
+    #[derive(Copy, Default)]
+    pub struct Usage {
+        /// The number of messages.
+        pub messages: u64,
+        /// Their size, which may be an estimate.
+        pub bytes: u64,
+        /// The home's consumers would take a new message at once.
+        pub is_awaited: bool,
     }
 }

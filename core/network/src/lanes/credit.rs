@@ -29,7 +29,6 @@ impl QueueLanes {
             .sum();
         let supplied = env.ready().saturating_sub(self.activity.demand.unwanted) + unflushed;
 
-        self.interleave(env, unflushed > 0);
         for at in 0..self.pairings.len() {
             self.renew_selectors(env, at);
         }
@@ -63,11 +62,14 @@ impl QueueLanes {
             let demand = self.demand_path(env, pairing);
             // A home counts unflushed arrivals as supply. Otherwise a polling consumer on the
             // sending node would see no messages on either side, and give up.
-            let arriving = if pairing.restrictions.report.is_home {
-                unflushed
-            } else {
-                0
-            };
+            let mut arriving = u64::from(pairing.restrictions.may_supply);
+            if pairing.restrictions.report.is_home {
+                arriving += unflushed;
+            } else if pairing.restrictions.flow == Flow::Pushed {
+                // Likewise, the home must know of the messages that this node is storing for it.
+                let staged = env.queue().filter(|queue| queue.entries().has_unflushed());
+                arriving += u64::from(staged.is_some() && unflushed == 0);
+            }
             self.pairings[at].advertise(env, name, moving + arriving, demand, self.activity.polls);
         }
     }
@@ -229,12 +231,14 @@ impl QueueLanes {
             {
                 count = 0;
             }
-            if self.is_returning_unconsumed(pairing) {
-                count = 0;
-                self.incoming[at].revoke_credit(env);
-            }
 
             let awaited = if pairing.is_node() { awaited } else { 0 };
+            // The node that took a message has checked its size, and its confirm may be waiting.
+            let max_message_bytes = if pairing.restrictions.is_homed {
+                u64::MAX
+            } else {
+                max_message_bytes
+            };
             self.incoming[at].grant(env, count, awaited, max_message_bytes, shortage);
         }
     }
@@ -263,7 +267,6 @@ impl QueueLanes {
         } else {
             self.wanted_messages(env, pairing).saturating_sub(supplied)
         };
-        let wanted = demand.max(self.fair_credit(env, pairing));
 
         // Each node's messages are within its limits, so fetching some must not push others out.
         if let Some(queue) = env.queue()
@@ -278,9 +281,9 @@ impl QueueLanes {
             } else {
                 0
             };
-            return wanted.min(capacity_without_dropping(queue).max(awaited));
+            return demand.min(capacity_without_dropping(queue).max(awaited));
         }
-        wanted
+        demand
     }
 
     /// Returns how many messages the consumers here, or else those downstream, would take from
@@ -407,7 +410,7 @@ fn grantees<'a>(incoming: &[Incoming], pairings: &'a [Pairing], queue: &Queue) -
         if lane.refusal.is_none()
             && let Some(pairing) = pairings.iter().find(carries_lane)
         {
-            let capacity = if pairing.restrictions.intake.ignores_limits() {
+            let capacity = if pairing.restrictions.ignores_limits() {
                 u64::MAX
             } else {
                 capacity_for_peers(queue, lane.last_bytes)

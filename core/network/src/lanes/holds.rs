@@ -93,6 +93,11 @@ impl Env<'_> {
         until_ms.is_some_and(|until_ms| !self.has_reached(until_ms))
     }
 
+    /// Returns whether a command wants the queue's messages gathered at its home.
+    pub(super) fn is_gathering(&mut self) -> bool {
+        false
+    }
+
     /// Drops the queue's holds, because it has done what they were meant to prevent.
     pub(super) fn lapse_holds(&mut self) {
         let holds = &mut self.shared.holds.0;
@@ -152,6 +157,14 @@ impl Lanes {
             }
         }
         Ok(moving)
+    }
+
+    /// Answers the commands that wait for a queue to be gathered, after its visit.
+    pub(super) fn on_gathered(
+        &mut self,
+        _cx: &mut packhorse_engine::context::Context,
+        _id: packhorse_model::QueueId,
+    ) {
     }
 
     /// Lets all holds lapse, so that a node that stops can hand its messages over.

@@ -4,24 +4,25 @@
 //! only the home changes the record. Each command names the revision that it replaces, so a late
 //! one has no effect.
 
-use super::{Host, Lanes};
+use super::{Env, Host, Lanes};
 use packhorse_catalog::{Command, Disposal, Key, Kind, Mode, Operation};
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{
-    HomeChange, HomeRecord, HomeRequest, HomeTenure, HomesMail, REGISTRY, ServiceEvent, hex,
+    HomeChange, HomeRecord, HomeRequest, HomeTenure, HomesMail, REGISTRY, ServiceEvent,
+    SubscriptionKey, hex,
 };
 use packhorse_lane::wire::Wire;
-use packhorse_model::{BrokerId, QueueId, QueueName, ShardId, SortedMap};
+use packhorse_model::{BrokerId, QueueId, QueueKind, ShardId, SortedMap};
 use packhorse_store::{Meta, MetaKind};
 
 #[derive(Debug, Default)]
 pub(super) struct Homes {
-    /// This shard's copy of the durable records.
-    by_queue: SortedMap<QueueName, HomeRecord>,
+    /// This shard's copy of the durable records, by their names.
+    by_queue: SortedMap<String, HomeRecord>,
     /// The log takes commands, as far as the registry knows.
     has_log: bool,
     /// Registry only.
-    releases: SortedMap<QueueName, Release>,
+    releases: SortedMap<String, Release>,
 }
 
 /// A stored note that this node has proposed to yield or lease a home. The log may accept that
@@ -32,11 +33,27 @@ struct Release {
     is_of_earlier_run: bool,
 }
 
-impl Homes {
-    pub(super) fn of(&self, queue: &QueueName) -> Option<HomeRecord> {
-        self.by_queue.get(queue).copied()
+impl Env<'_> {
+    /// Returns the key of the queue's record in the catalog.
+    pub(super) fn record_key(&self) -> Option<Key> {
+        if self.id.kind() == QueueKind::Subscription {
+            let binding = self.topology.subscriptions().by_id(self.id)?;
+            Some(binding.key.as_ref()?.record_key())
+        } else {
+            Some(Key::new(Kind::Queue, self.queue()?.name().as_str()))
+        }
     }
 
+    pub(super) fn home_record(&self) -> Option<HomeRecord> {
+        let homes = &self.shared.homes.by_queue;
+        if homes.is_empty() {
+            return None;
+        }
+        homes.get(&self.record_key()?.home().name).copied()
+    }
+}
+
+impl Homes {
     /// Returns whether a change of a home would now be decided promptly.
     pub(super) fn can_change(&self, cx: &Context) -> bool {
         self.has_log && cx.is_current()
@@ -57,7 +74,7 @@ impl Homes {
         }
     }
 
-    fn drop_decided_release(&mut self, cx: &mut Context, name: &QueueName) {
+    fn drop_decided_release(&mut self, cx: &mut Context, name: &str) {
         if let Some(release) = self.releases.get(name)
             && !has_revision(cx, name, release.revision)
         {
@@ -89,20 +106,17 @@ impl Homes {
     }
 
     /// Tells all shards a queue's home, once its record is durable.
-    fn announce(&mut self, cx: &mut Context, name: &QueueName) {
+    fn announce(&mut self, cx: &mut Context, name: &str) {
         self.drop_decided_release(cx, name);
 
         let home = self.read(cx, name);
         for shard in 0..cx.config.shards {
-            cx.send_when_durable(
-                ShardId(shard),
-                HomesMail::Changed(name.clone(), home).into(),
-            );
+            cx.send_when_durable(ShardId(shard), HomesMail::Changed(name.into(), home).into());
         }
     }
 
-    fn read(&self, cx: &Context, name: &QueueName) -> Option<HomeRecord> {
-        let record = cx.catalog.get(Kind::Home, name.as_str())?;
+    fn read(&self, cx: &Context, name: &str) -> Option<HomeRecord> {
+        let record = cx.catalog.get(Kind::Home, name)?;
         let is_in_doubt = self
             .releases
             .get(name)
@@ -125,7 +139,7 @@ impl Lanes {
     /// Takes in the stored note that this node may have given up a home.
     pub fn recover_home_release(&mut self, cx: &Context, meta: &Meta) {
         if cx.shard() == REGISTRY
-            && let Ok(name) = QueueName::decode(&meta.key)
+            && let Ok(name) = String::decode(&meta.key)
             && let Some(Ok(revision)) = meta.value.as_deref().map(u64::decode)
         {
             let release = Release {
@@ -142,11 +156,9 @@ impl Lanes {
         let homes = &mut self.shared.homes;
         match event {
             ServiceEvent::Started => homes.revoke_releases(cx),
-            ServiceEvent::Defined(_, name) => {
-                if let Ok(name) = QueueName::new(&name) {
-                    homes.announce(cx, &name);
-                }
-            }
+            // Release 0.2.0 kept something else under the empty name.
+            ServiceEvent::Defined(_, name) if name.is_empty() => {}
+            ServiceEvent::Defined(_, name) => homes.announce(cx, &name),
             ServiceEvent::LogChanged => {
                 let has_log = match cx.mode() {
                     Mode::Log => cx.log.status().has_majority,
@@ -174,7 +186,7 @@ impl Lanes {
 
     pub(super) fn on_homes_mail(&mut self, host: &mut Host<'_>, mail: HomesMail) {
         match mail {
-            HomesMail::Wanted { name, generation } => take_vacant(host.cx, &name, generation),
+            HomesMail::Wanted { queue, generation } => take_vacant(host.cx, &queue, generation),
             HomesMail::Change(request) => self.shared.homes.on_request(host.cx, request),
             HomesMail::ReleaseStored(request) => propose(host.cx, &request),
             HomesMail::Changed(name, home) => self.on_home_changed(host, name, home),
@@ -193,12 +205,15 @@ impl Lanes {
         }
     }
 
-    fn on_home_changed(&mut self, host: &mut Host<'_>, name: QueueName, home: Option<HomeRecord>) {
-        let id = host
-            .topology
-            .directory()
-            .by_name(name.as_str())
-            .map(|queue| queue.id);
+    fn on_home_changed(&mut self, host: &mut Host<'_>, name: String, home: Option<HomeRecord>) {
+        let queue = Key::of_home(&name);
+        let id = if queue.kind == Kind::Subscription {
+            let key = SubscriptionKey::from_record_name(&queue.name);
+            host.topology.subscriptions().by_key(&key).map(|(id, _)| id)
+        } else {
+            let found = host.topology.directory().by_name(&queue.name);
+            found.map(|queue| queue.id)
+        };
         let before = match home {
             Some(home) => self.shared.homes.by_queue.insert(name.clone(), home),
             None => self.shared.homes.by_queue.remove(&name),
@@ -207,15 +222,15 @@ impl Lanes {
             return;
         };
 
-        let node = home.map(|home| home.node);
-        if node != before.map(|home| home.node) && host.cx.members.is_complete {
-            let place = match node {
-                Some(node) => format!("its home on node \"{}\"", node_name(host.cx, node)),
-                None => "no home".into(),
-            };
-            host.cx
-                .outbox
-                .info(format!("queue \"{name}\" now has {place}"));
+        if let (Some(before), Some(home)) = (before, home)
+            && before.node != home.node
+            && host.cx.members.is_complete
+        {
+            let node = node_name(host.cx, home.node);
+            let (kind, name) = (queue.kind.name(), &queue.name);
+            host.cx.outbox.info(format!(
+                "{kind} \"{name}\" now has its home on node \"{node}\""
+            ));
         }
         self.at(host, id, |queue_lanes, env| queue_lanes.set_home(env, home));
     }
@@ -230,17 +245,18 @@ pub fn node_name(cx: &Context, node: BrokerId) -> String {
     }
 }
 
-fn has_revision(cx: &Context, name: &QueueName, revision: u64) -> bool {
-    let record = cx.catalog.get(Kind::Home, name.as_str());
+fn has_revision(cx: &Context, name: &str, revision: u64) -> bool {
+    let record = cx.catalog.get(Kind::Home, name);
     record.is_some_and(|record| record.revision == revision)
 }
 
 /// Proposes this node as the home of a queue that has none, or whose home has left the cluster. The
 /// queue repeats its request until the record changes, so the decision is not needed.
-fn take_vacant(cx: &mut Context, name: &QueueName, generation: u64) {
-    let name = name.as_str();
+fn take_vacant(cx: &mut Context, queue: &Key, generation: u64) {
+    let home = queue.home();
+    let name = home.name.as_str();
     let mut command = Command::new()
-        .if_generation(Kind::Queue, name, generation)
+        .if_generation(queue.kind, &queue.name, generation)
         .require(cx.catalog.unchanged(Kind::Home, name))
         .put(Kind::Home, name, cx.storage.broker_id().encode());
 

@@ -8,7 +8,7 @@ use super::{Env, INLINE_BYTES, Meter, STREAM_WINDOW_BYTES, oversize};
 use bytes::Bytes;
 use packhorse_content::stored_duplicate_id;
 use packhorse_engine::mail::{Payload, Session, SessionRef};
-use packhorse_engine::queues::capacity_for_peers;
+use packhorse_engine::queues::{capacity_for_peers, refusing_limit};
 use packhorse_lane::wire::{
     Conflict, Credit, Frame, LaneRefusal, MessageRefusal, Request, Response, Shortage, ToSource,
     Trailing, Transfer, Wire,
@@ -19,7 +19,7 @@ use packhorse_model::{
     QueueName, Sequence, planted,
 };
 use packhorse_queue::entry::State;
-use packhorse_queue::{Arrival, Arrived, Enqueue, Queue};
+use packhorse_queue::{Arrival, Arrived, Enqueue, Limit, Queue};
 use packhorse_store::{LaneOp, RecoveredLane, Ticket};
 use std::collections::VecDeque;
 
@@ -53,6 +53,14 @@ pub(super) struct Incoming {
     upload: Option<Box<Upload>>,
 }
 
+/// What the node that took a message asks the queue's home to check.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Checks {
+    pub(super) id: Option<DuplicateId>,
+    /// The producer has no confirm yet, so a full queue may reject the message.
+    pub(super) is_refusable: bool,
+}
+
 /// A large message that is being written.
 #[derive(Debug)]
 struct Upload {
@@ -74,8 +82,7 @@ fn would_displace(via: &Pairing, queue: &Queue, length: u64) -> bool {
     }
 
     // A node pushes new messages to their home at all times, and those do replace the oldest.
-    let is_draining = via.remote.evacuates && via.remote.refusal == Some(LaneRefusal::Draining);
-    if via.restrictions.is_homed && !is_draining {
+    if via.restrictions.is_homed && !via.has_reported(|report| report.sends_accepted) {
         return false;
     }
 
@@ -255,6 +262,7 @@ impl Incoming {
         &mut self,
         env: &mut Env<'_>,
         mut transfer: Transfer<'_>,
+        mut checks: Checks,
         via: Option<&Pairing>,
         outgoing: &[Outgoing],
     ) {
@@ -275,6 +283,16 @@ impl Incoming {
             return self.refuse(env, reason);
         }
 
+        if !via.is_some_and(|via| via.restrictions.report.is_home) {
+            checks = Checks::default();
+        }
+        if transfer.overlay.is_some() {
+            checks.id = None;
+        }
+        if let Some(reason) = self.check_limits(env, &transfer, checks) {
+            return self.refuse(env, reason);
+        }
+
         if let Some(lender) = Origin::lender(transfer.route) {
             if via.is_some_and(Pairing::is_node) {
                 self.has_borrowed |= lender == self.id.peer;
@@ -283,7 +301,8 @@ impl Incoming {
                 transfer.route.split_off_last();
             }
         }
-        let checks_duplicate = via.is_some_and(drops_duplicates) && is_new(&transfer);
+        let checks_duplicate =
+            checks.id.is_none() && via.is_some_and(drops_duplicates) && is_new(&transfer);
 
         // The source adds an empty overlay only to exempt a message from the duplicate check.
         if transfer
@@ -321,12 +340,38 @@ impl Incoming {
             let id = if checks_duplicate {
                 stored_duplicate_id(&transfer.head, transfer.content)
             } else {
-                None
+                checks.id
             };
             return self.store(env, Payload::Slice(transfer.content), transfer, id);
         };
 
-        self.begin_upload(env, transfer, length, checks_duplicate);
+        self.begin_upload(env, transfer, length, checks_duplicate, checks.id);
+    }
+
+    /// Returns why a full home rejects a client's message, if it does. A duplicate is confirmed instead.
+    #[inline]
+    fn check_limits(
+        &self,
+        env: &mut Env<'_>,
+        transfer: &Transfer<'_>,
+        checks: Checks,
+    ) -> Option<MessageRefusal> {
+        if !checks.is_refusable {
+            return None;
+        }
+
+        let content = transfer.streamed.is_none().then_some(transfer.content);
+        let limit = refusing_limit(env.queue()?, &transfer.head, content, self.last_bytes)?;
+        if checks
+            .id
+            .is_some_and(|id| env.queues.publisher().has_id(env.cx, env.id, id))
+        {
+            return None;
+        }
+        Some(match limit {
+            Limit::Messages => MessageRefusal::TooManyMessages,
+            Limit::Bytes => MessageRefusal::TooManyBytes,
+        })
     }
 
     /// Creates the file for a streamed message of `length` bytes, whose content follows in chunks.
@@ -337,6 +382,7 @@ impl Incoming {
         transfer: Transfer<'_>,
         length: u64,
         checks_duplicate: bool,
+        id: Option<DuplicateId>,
     ) {
         let transfer = Transfer {
             route: &[],
@@ -352,7 +398,7 @@ impl Incoming {
             received: 0,
             written: 0,
             checks_duplicate,
-            id: None,
+            id,
         }));
     }
 
@@ -414,7 +460,7 @@ impl Incoming {
                     || queue.backlog_view().free_for_backlog(length).is_some()
             };
             let is_unlimited = !queue.capacity().limited()
-                || via.is_some_and(|via| via.restrictions.intake.ignores_limits());
+                || via.is_some_and(|via| via.restrictions.ignores_limits());
             is_unlimited
                 || (capacity_for_peers(queue, length) > 0
                     && is_below_hard_limit()
@@ -474,6 +520,9 @@ impl Incoming {
             return self.target.arrive();
         }
 
+        env.queues
+            .publisher()
+            .measure_arrival(env.id, &head, &payload);
         let (content, stored) = env.cx.storage.keep(&payload, head.persistent());
         let message = Enqueue {
             head,
@@ -690,14 +739,6 @@ impl Incoming {
         if self.credit != credit {
             self.credit = credit;
             self.send_on(env, self.session, ToSource::Credit(credit));
-        }
-    }
-
-    /// Refuses the messages that are already on their way, until credit is granted again.
-    pub(super) fn revoke_credit(&mut self, env: &mut Env<'_>) {
-        self.granted = 0;
-        if self.upload.is_some() {
-            self.refuse(env, MessageRefusal::Busy);
         }
     }
 

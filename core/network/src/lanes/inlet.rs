@@ -201,7 +201,7 @@ impl Lanes {
         let head = match frame {
             Frame::Ready => None,
             Frame::ToTarget {
-                body: ToTarget::Transfer(transfer),
+                body: ToTarget::Transfer(transfer) | ToTarget::Send { transfer, .. },
                 ..
             } if transfer.head.ttl_ms != 0 => Some(&mut transfer.head),
             _ => return false,
@@ -291,6 +291,12 @@ impl Lanes {
                     && pairing.is_node()
                 {
                     pairing.on_contenders(source, count, priority);
+                }
+            }),
+
+            Frame::Usage { target, usage } => self.at(host, target, |queue_lanes, _| {
+                if let Some(pairing) = queue_lanes.pairing(from.id) {
+                    pairing.reports.heard_usage = usage;
                 }
             }),
 
@@ -418,6 +424,7 @@ fn local_queue(topology: &Topology, frame: &Frame<'_>) -> Option<QueueId> {
         | Frame::DuplicateIds { target: queue, .. }
         | Frame::OrderStatus { target: queue, .. }
         | Frame::Consumers { target: queue, .. }
+        | Frame::Usage { target: queue, .. }
         | Frame::ToSource { source: queue, .. } => Some(*queue),
         Frame::Advert(Advert {
             kind: replies::ADVERT_KIND,

@@ -4,7 +4,7 @@
 use super::Env;
 use super::pairing::Pairing;
 use super::queue_lanes::QueueLanes;
-use super::restrictions::{Flow, Lending};
+use super::restrictions::Flow;
 use packhorse_model::{BrokerId, QueueKind};
 use packhorse_queue::Queue;
 
@@ -19,7 +19,7 @@ const MIN_GROUP_GRACE_MS: u64 = 1_000;
 const MAX_GROUP_GRACE_MS: u64 = 30_000;
 
 /// The selector text of a consumer that takes all messages.
-pub(super) const NO_SELECTOR: &str = "";
+const NO_SELECTOR: &str = "";
 
 /// Selectors with their credit. An empty list, like an empty selector, stands for all messages.
 pub(super) type Selectors = Vec<(String, u64)>;
@@ -89,12 +89,6 @@ impl QueueLanes {
             demand.insert(NO_SELECTOR, self.activity.demand.credit);
         }
 
-        if self.interleaves {
-            for (text, credit) in demand.iter_mut() {
-                *credit = upstream.fair_share(env, text).max(*credit);
-            }
-        }
-
         for downstream in self.downstreams(upstream) {
             let selectors = &downstream.remote.selectors;
             // One consumer may be reachable over several paths, so credit is not added up.
@@ -160,10 +154,9 @@ impl QueueLanes {
                     queue
                         .indexed_mut()
                         .set_peer_demand(peer, demand, is_confirmed, now_ms);
-                    queue.indexed_mut().set_peer_borrows(
-                        peer,
-                        pairing.restrictions.send_policy.lending != Lending::Nothing,
-                    );
+                    queue
+                        .indexed_mut()
+                        .set_peer_borrows(peer, pairing.restrictions.send_policy.lends);
                 });
                 former.retain(|other| *other != peer);
             }

@@ -1,46 +1,47 @@
-//! Keeps a queue's messages in order across the nodes of a cluster.
+//! Makes a queue behave in a cluster as on one broker.
 //!
-//! A queue that needs a single order has a *home*: the node that all its messages pass through. The
-//! home *lends* messages to the nodes that have consumers. Without a home, only the messages of
-//! groups are lent. A lent message is either consumed at the borrower, or returns to its position
-//! at the lender. Meanwhile the lender holds back the messages that must not overtake it.
+//! A queue has a *home*: the node that all its messages pass through, and that decides about them. It
+//! *lends* messages to the nodes that have consumers. A lent message is either consumed at the
+//! borrower, or returns to its position at the home. Meanwhile the home holds back the messages that
+//! must not overtake it.
 //!
 //! Each visit of the queue derives two results anew: the [`Gate`], which limits what local
 //! consumers get, and for each other node the [`Restrictions`] on what is sent and received.
 
 mod alarms;
 mod borrowing;
-mod confirms;
-mod drain;
 pub(super) mod duplicate_ids;
+mod gathering;
 mod home;
 mod in_transit;
 mod loans;
 mod tenure;
+mod usage;
+
+pub use gathering::Gathered;
 
 use super::Env;
 use super::pairing::Pairing;
 use super::queue_lanes::QueueLanes;
-use super::restrictions::{Flow, Intake, Lending, Restrictions, Scope};
+use super::restrictions::{Flow, Intake, Restrictions, Scope};
 use borrowing::Borrowings;
-use confirms::HeldConfirms;
-use drain::GroupDrain;
 use home::Home;
 use in_transit::Targets;
 use loans::Loans;
 use packhorse_engine::context::Context;
-use packhorse_engine::mail::{
-    Body, HomeChange, HomeRecord, HomeTenure, HomesMail, LanesMail, REGISTRY, SessionRef,
-};
+use packhorse_engine::mail::{HomeChange, HomeRecord, HomeTenure, HomesMail, REGISTRY, SessionRef};
 use packhorse_engine::queues::needs_home;
 use packhorse_lane::wire::OrderReport;
-use packhorse_model::{BrokerId, QueueId, QueueKind};
-use packhorse_queue::{Borrowed, Gate, Queue, Serving};
+use packhorse_model::{AUTO_HOME, BrokerId, NO_HOME, QueueId, QueueKind};
+use packhorse_queue::{Borrowed, Gate, Queue, Serving, Sparing};
 use tenure::Tenure;
 
 /// The time between requests for a home, and how long a node leaves a vacant home to the node that
 /// the queue's settings name.
 const RETRY_MS: u64 = 1_000;
+/// How long a queue must be empty before its home is leased, or moves to its clients. It limits the
+/// queue's writes to the log.
+const IDLE_MS: u64 = 5_000;
 
 /// This node's part in keeping one queue in order.
 #[derive(Debug, Default)]
@@ -49,8 +50,10 @@ pub(super) struct OrderState {
     tenure: Tenure,
     pub(super) loans: Loans,
     borrowings: Borrowings,
-    drain: GroupDrain,
-    pub(super) confirms: HeldConfirms,
+    /// The queue had a home or waited for one at the last visit.
+    was_homed: bool,
+    /// Since when neither this node nor a connected home has known which consumers wait.
+    undecided_ms: Option<u64>,
     /// When to repeat the request for a home, in monotonic milliseconds.
     next_request_ms: u64,
     /// When to ask again for the claims of a silent home.
@@ -138,7 +141,7 @@ impl Visit<'_, '_> {
             .policy()
             .home
             .as_ref()
-            .filter(|name| *name != "auto")
+            .filter(|name| ![AUTO_HOME, NO_HOME].contains(&name.as_str()))
     }
 
     /// Returns the part of this node's report that is the same for all other nodes.
@@ -147,11 +150,18 @@ impl Visit<'_, '_> {
         let Some(queue) = self.env.queue() else {
             return report;
         };
-        report.wants_home = self.env.needs_home(queue);
+        report.wants_home = needs_home(self.env.cx, queue);
+        report.has_rivals = self.queue_lanes.activity.demand.consumers > 1;
 
         // A leaving node applies neither for the home nor for the exclusive consumer's messages.
         if !self.env.shared.draining && !self.env.shared.shutdown.has_begun() {
-            report.is_preferred = self.named_home() == Some(&self.env.cx.config.broker_name);
+            report.is_preferred = match self.named_home() {
+                Some(name) => *name == self.env.cx.config.broker_name,
+                None => !self
+                    .env
+                    .queues
+                    .outlives_node(self.env.cx, self.env.topology, self.env.id),
+            };
             if let Some(consumer) = queue.indexed().exclusive_consumer() {
                 let priority = queue
                     .subscribers()
@@ -174,10 +184,11 @@ impl Visit<'_, '_> {
         }
     }
 
-    fn withhold_all(&mut self) {
-        for pairing in self.nodes_mut() {
-            pairing.restrictions.flow = Flow::Withheld;
-        }
+    /// Returns whether the queue has consumers or messages on this node.
+    fn is_used(&self) -> bool {
+        self.queue_lanes.activity.demand.consumers > 0
+            || !self.queue_lanes.unconfirmed.is_empty()
+            || self.env.queue().is_some_and(has_entries)
     }
 
     /// Returns whether a static bridge of this node takes the queue's messages.
@@ -196,21 +207,6 @@ impl Visit<'_, '_> {
         retaining.iter().any(|terms| terms.covers(name))
     }
 
-    /// Returns whether confirms wait for the home without a time limit. A value that was confirmed
-    /// earlier could reach the home after a newer one, and replace it.
-    fn must_reach_home(&self) -> bool {
-        if self
-            .env
-            .queue()
-            .is_none_or(|queue| queue.policy().last_value_key.is_none())
-        {
-            return false;
-        }
-
-        // A paused queue forwards nothing, but must still take messages.
-        !self.queue_lanes.activity.demand.stopped
-    }
-
     /// Sends all new messages to the home, and lets consumers have only what comes from there.
     fn follow(&mut self, home: BrokerId, is_exclusive: &mut bool) {
         let heard = self.latest_report(home);
@@ -220,6 +216,7 @@ impl Visit<'_, '_> {
 
         self.gate.home = Some(home);
         self.gate.only_from = Some(home);
+        self.gate.home_checks_ids = heard.is_home && !heard.hands_over && !self.is_bridged();
         self.gate.serving = if heard.hands_over && heard.recalls {
             Serving::Paused
         } else if *is_exclusive {
@@ -236,31 +233,18 @@ impl Visit<'_, '_> {
         // Messages in transit to a former home may come back, and must reach this home first.
         let must_wait = self.has_former_target(Targets::Home(home));
         let pushes = home_accepts && !must_wait && !self.is_bridged();
+        let unconfirmed = &self.queue_lanes.unconfirmed;
+        let queue = self.env.queue();
+        let accepted_below = queue.and_then(|queue| unconfirmed.accepted_below(queue, home));
         for restrictions in self.restrictions_for(home) {
             restrictions.send_policy.scope = Scope::NotLentBy(home);
+            restrictions.send_policy.includes_delayed = true;
+            restrictions.send_policy.below = accepted_below;
+            restrictions.report.sends_accepted = accepted_below.is_some();
+            restrictions.report.recalled = heard.recall;
             restrictions.intake = Intake::Unlimited;
             restrictions.flow = if pushes { Flow::Pushed } else { Flow::Bypassed };
         }
-    }
-
-    /// Makes a queue without a home lend the messages of groups, so that each group stays in order.
-    fn lend_groups(&mut self) {
-        if self.env.shared.draining {
-            return;
-        }
-
-        for pairing in self.nodes_mut() {
-            // A node that relays demand must pass messages on, which a borrower may not do.
-            if !pairing.is_relay() {
-                pairing.restrictions.send_policy.lending = Lending::Groups;
-            }
-        }
-    }
-}
-
-impl Env<'_> {
-    fn needs_home(&self, queue: &Queue) -> bool {
-        Gate::wants_home(queue) && needs_home(self.cx, queue, self.queues.is_exclusive(self.id))
     }
 }
 
@@ -269,28 +253,39 @@ impl OrderState {
     fn update(&mut self, visit: &mut Visit<'_, '_>) {
         let mut report = visit.own_report();
         let is_homed = report.wants_home || !matches!(self.role, Role::NoHome);
+        if is_homed
+            && !self.was_homed
+            && let Some(queue) = visit.env.queue()
+        {
+            visit.queue_lanes.unconfirmed.accept_all(queue);
+        }
+        self.was_homed = is_homed;
         self.update_may_repeat(visit);
         report.may_repeat = self.may_repeat;
 
         // Start without restrictions. The steps below add theirs.
         visit.gate.is_homed = is_homed;
+        let needs_reports = is_homed && (!matches!(self.role, Role::NoHome) || visit.is_used());
         for pairing in visit.nodes_mut() {
             pairing.restrictions = Restrictions {
                 is_homed,
+                needs_reports,
                 report,
                 ..Restrictions::default()
             };
         }
 
-        let ends_all_loans = matches!(self.role, Role::Follower { .. });
+        let ends_all_loans = !is_homed || matches!(self.role, Role::Follower { .. });
         self.loans.update(visit, ends_all_loans);
         self.borrowings.update(visit);
 
         if !self.awaits_log(visit.env.cx) {
             self.serve(visit, report);
         }
-        self.apply_role(visit, is_homed);
-        self.can_return = !self.is_home()
+        self.apply_role(visit, report, is_homed);
+        visit.share_usage();
+        self.update_sparing(visit, is_homed);
+        self.can_return = matches!(self.role, Role::Follower { .. })
             && self
                 .borrowings
                 .lenders()
@@ -312,7 +307,7 @@ impl OrderState {
             return;
         };
 
-        if let Some(successor) = home.serve(visit, &self.loans, &mut self.borrowings, report)
+        if let Some(successor) = home.serve(visit, &mut self.loans, &mut self.borrowings, report)
             && !self.tenure.is_changing()
             && visit.env.shared.homes.can_change(visit.env.cx)
         {
@@ -330,14 +325,14 @@ impl OrderState {
 
         let is_in_use = home.is_handing_over()
             || self.loans.open().next().is_some()
-            || !self.confirms.is_empty();
+            || !visit.queue_lanes.unconfirmed.is_empty();
         self.tenure.update(visit, is_in_use);
     }
 
     /// Adds the restrictions of a node that is not the home, and asks for a home if one is missing.
     /// `is_homed` says that the queue has a home or needs one.
     #[inline]
-    fn apply_role(&mut self, visit: &mut Visit<'_, '_>, is_homed: bool) {
+    fn apply_role(&mut self, visit: &mut Visit<'_, '_>, own: OrderReport, is_homed: bool) {
         let awaits_log = self.awaits_log(visit.env.cx);
         match &mut self.role {
             Role::Home(_) if !awaits_log => {}
@@ -353,30 +348,25 @@ impl OrderState {
                     self.expects_home = heard.hands_over;
                 }
 
-                self.borrowings.return_messages(visit, Some(home));
+                self.borrowings.return_messages(visit, home);
                 if self.owes_ids && duplicate_ids::try_export(visit, home) {
                     self.owes_ids = false;
                 }
                 if visit.has_left(home) {
-                    self.request_home(visit);
+                    self.request_home(visit, own);
                 } else {
                     self.want_idle_home(visit, home);
                 }
             }
 
-            Role::NoHome if !is_homed => {
-                visit.lend_groups();
-                self.loans.restrain(visit);
-                self.drain.update(visit, &self.loans);
-                self.borrowings.return_messages(visit, None);
-            }
+            Role::NoHome if !is_homed => {}
 
             Role::NoHome | Role::Yielded | Role::Home(_) => {
                 // Nothing moves until the catalog names a home.
                 visit.gate = Gate::closed();
                 visit.close_all(Flow::Withheld);
                 if matches!(self.role, Role::NoHome) {
-                    self.request_home(visit);
+                    self.request_home(visit, own);
                 }
             }
         }
@@ -394,49 +384,73 @@ impl OrderState {
         }
     }
 
+    /// Keeps limits and expiry from the messages of a node that cannot tell whether consumers wait for them.
+    /// Expiry resumes after a grace period, or consumers would get messages of any age.
+    fn update_sparing(&mut self, visit: &mut Visit<'_, '_>, is_homed: bool) {
+        let (decides, reaches_home) = match &self.role {
+            Role::Home(home) => (
+                !self.awaits_log(visit.env.cx) && !home.is_rearranging(),
+                false,
+            ),
+            Role::Follower { home, .. } => (visit.is_bridged(), visit.node(*home).is_some()),
+            Role::NoHome | Role::Yielded => (!is_homed, false),
+        };
+        let has_messages = visit.env.queue().is_some_and(has_entries);
+
+        let cluster = visit.env.cx.network.cluster.as_ref();
+        let grace_ms = cluster.map_or(0, |cluster| cluster.silent_node_grace_ms);
+        let sparing = if decides || reaches_home || !has_messages {
+            self.undecided_ms = None;
+            if decides {
+                Sparing::Nothing
+            } else {
+                Sparing::FromExpiry
+            }
+        } else {
+            let since_ms = *self.undecided_ms.get_or_insert(visit.env.now_ms());
+            if visit.env.has_reached(since_ms + grace_ms) {
+                Sparing::FromLimits
+            } else {
+                Sparing::FromExpiry
+            }
+        };
+
+        // A poll on another node must not end while messages may be about to reach it.
+        let may_supply = !decides && has_messages && !matches!(self.role, Role::Follower { .. });
+        for pairing in visit.nodes_mut() {
+            pairing.restrictions.may_supply = may_supply;
+        }
+        visit.env.set_sparing(sparing);
+    }
+
     /// Releases the held confirms that are due, and tells all shards whether to hold further ones.
-    fn update_confirms(&mut self, visit: &mut Visit<'_, '_>) {
+    fn update_confirms(&self, visit: &mut Visit<'_, '_>) {
         let home = visit.gate.home;
         let is_here = home == Some(visit.env.broker());
         let holds_confirms = visit.gate.is_homed && (!is_here || self.tenure.is_leased());
 
         if !holds_confirms || visit.is_bridged() {
-            self.confirms.reset(visit.env);
-        } else {
-            if !is_here {
-                self.confirms.release_forwarded(visit.env, home);
-            }
-            if !visit.must_reach_home() {
-                let is_disconnected =
-                    !is_here && home.is_some_and(|node| visit.node(node).is_none());
-                if is_disconnected {
-                    self.confirms.release_all(visit.env);
-                } else {
-                    self.confirms.release_overdue(visit.env);
-                }
-            }
+            visit.queue_lanes.unconfirmed.release_all(visit.env.cx);
+        } else if !is_here {
+            visit
+                .queue_lanes
+                .unconfirmed
+                .release_forwarded(visit.env, home);
         }
 
         let Env { id, cx, queues, .. } = visit.env;
-        if queues.remote_homes().contains(*id) != holds_confirms {
-            queues.remote_homes_mut().set(*id, holds_confirms);
-            cx.outbox
-                .send_to_others(|| Body::Lanes(LanesMail::RemoteHome(*id, holds_confirms)));
-        }
+        queues.remote_homes_mut().announce(cx, *id, holds_confirms);
     }
 
     /// Asks for the end of a silent node's claims, if it is an idle home that clients wait for.
     fn want_idle_home(&mut self, visit: &mut Visit<'_, '_>, home: BrokerId) {
         let member = visit.env.cx.members.others.get(&home);
         let is_away = member.is_some_and(|member| member.path.is_none() || member.is_silent);
-        let is_awaited =
-            visit.queue_lanes.activity.demand.consumers > 0 || !self.confirms.is_empty();
-        if !is_away || !is_awaited {
+        if !is_away || !visit.is_used() {
             return;
         }
 
-        let name = visit.queue_lanes.name.as_ref();
-        let record = name.and_then(|name| visit.env.shared.homes.of(name));
+        let record = visit.env.home_record();
         let is_idle = record.is_some_and(|record| record.tenure == HomeTenure::Leased);
         if is_idle && visit.env.has_reached(self.next_want_ms) {
             visit.env.cx.want_claims_of(home);
@@ -445,10 +459,13 @@ impl OrderState {
         }
     }
 
-    /// Applies for the vacant home, unless a request is recent. A reachable node that the queue's
-    /// settings name gets time to apply first.
-    fn request_home(&mut self, visit: &mut Visit<'_, '_>) {
-        let Some(name) = visit.queue_lanes.name.clone() else {
+    /// Applies for the vacant home if the queue is used here, unless a request is recent. A reachable node
+    /// that the queue's settings name, or that has its owner, gets time to apply first.
+    fn request_home(&mut self, visit: &mut Visit<'_, '_>, own: OrderReport) {
+        if !own.is_preferred && !visit.is_used() {
+            return;
+        }
+        let Some(queue) = visit.env.record_key() else {
             return;
         };
         // A home ends with the record of its queue, so a provisional queue is registered first.
@@ -471,7 +488,8 @@ impl OrderState {
             .others
             .values()
             .any(|member| member.path.is_some() && Some(&member.name) == visit.named_home());
-        if is_named_reachable {
+        let has_owner_elsewhere = !own.is_preferred && visit.env.queues.is_exclusive(visit.env.id);
+        if is_named_reachable || has_owner_elsewhere {
             let since_ms = *self.deferred_ms.get_or_insert(visit.env.now_ms());
             if !visit.env.has_reached(since_ms + RETRY_MS) {
                 return;
@@ -482,7 +500,7 @@ impl OrderState {
             .env
             .cx
             .outbox
-            .send(REGISTRY, HomesMail::Wanted { name, generation }.into());
+            .send(REGISTRY, HomesMail::Wanted { queue, generation }.into());
 
         self.expects_home = true;
         self.next_request_ms = visit.env.now_ms() + RETRY_MS;
@@ -496,16 +514,6 @@ impl OrderState {
             || self.expects_home
             || self.tenure.is_changing()
             || matches!(&self.role, Role::Home(home) if home.is_handing_over())
-    }
-
-    /// Returns whether this node cannot tell which consumers wait for the queue's messages. Only the
-    /// home can, and not while it changes the exclusive consumer or takes messages back.
-    pub(super) fn hides_demand(&self, env: &Env<'_>) -> bool {
-        match &self.role {
-            Role::NoHome => env.queue().is_some_and(|queue| env.needs_home(queue)),
-            Role::Home(home) => self.awaits_log(env.cx) || home.is_rearranging(),
-            Role::Yielded | Role::Follower { .. } => true,
-        }
     }
 
     /// Returns whether the catalog still names this node as the home. A drain waits until it does
@@ -524,7 +532,20 @@ fn has_entries(queue: &Queue) -> bool {
 
 /// Returns whether the queue is of a kind that can have a home and loans.
 fn can_have_home(env: &Env<'_>) -> bool {
-    env.id.kind() == QueueKind::Queue && !env.id.is_transient()
+    matches!(env.id.kind(), QueueKind::Queue | QueueKind::Subscription) && !env.id.is_transient()
+}
+
+impl Env<'_> {
+    fn set_sparing(&mut self, sparing: Sparing) {
+        if self
+            .queue()
+            .is_some_and(|queue| queue.entries().sparing() != sparing)
+        {
+            self.queues.change(self.cx, self.id, |queue, _, _| {
+                queue.entries_mut().set_sparing(sparing)
+            });
+        }
+    }
 }
 
 impl QueueLanes {
@@ -544,7 +565,7 @@ impl QueueLanes {
             return;
         }
 
-        self.set_home(env, env.shared.homes.of(queue.name()));
+        self.set_home(env, env.home_record());
         for lender in Borrowed(queue)
             .lenders()
             .filter(|lender| *lender != env.broker())
@@ -610,14 +631,9 @@ impl QueueLanes {
     /// consumers and each other node may get, and puts that into effect.
     pub(super) fn update_ordering(&mut self, env: &mut Env<'_>) {
         let is_clustered = env.cx.network.cluster.is_some();
-        let is_needed = |queue: &Queue| {
-            Gate::of(queue).is_some()
-                || (is_clustered && (queue.indexed().has_groups() || env.needs_home(queue)))
-        };
-        let is_ordered =
-            self.ordering.is_some() || (env.queue().is_some_and(is_needed) && can_have_home(env));
-        if !is_ordered {
-            return;
+        let is_needed = |queue: &Queue| Gate::of(queue).is_some() || needs_home(env.cx, queue);
+        if self.ordering.is_none() && !env.queue().is_some_and(is_needed) {
+            return self.unconfirmed.release_all(env.cx);
         }
 
         // The steps below build a new gate in `visit`. A gate limits what local consumers get.
@@ -638,6 +654,9 @@ impl QueueLanes {
 
         if is_clustered {
             ordering.update(&mut visit);
+        } else {
+            visit.share_usage();
+            visit.env.set_sparing(Sparing::Nothing);
         }
         ordering.update_confirms(&mut visit);
 
@@ -654,6 +673,37 @@ impl QueueLanes {
         self.ordering = Some(ordering);
     }
 
+    /// Makes the home gather the queue's messages for a command that begins now.
+    pub(super) fn begin_gathering(&mut self) {
+        if let Some(ordering) = &mut self.ordering
+            && let Role::Home(home) = &mut ordering.role
+        {
+            home.gathering.begin_command();
+        }
+    }
+
+    /// Returns how far the latest [`QueueLanes::begin_gathering`] has got.
+    pub(super) fn gathered(&self, cx: &Context) -> Gathered {
+        match self.ordering.as_deref() {
+            Some(
+                ordering @ OrderState {
+                    role: Role::Home(home),
+                    ..
+                },
+            ) if !ordering.awaits_log(cx) => home.gathering.state_of_command(),
+            _ => Gathered::NotHome,
+        }
+    }
+
+    /// Returns whether messages of this node are on their way to a connected home, or have yet to go there.
+    pub(super) fn is_sending_home(&self) -> bool {
+        let is_sending = |to: &Pairing| {
+            let has_more = to.backlog + self.moving_to(to.session.peer()).unwrap_or(0) > 0;
+            to.restrictions.flow == Flow::Pushed && (has_more || !self.unconfirmed.is_empty())
+        };
+        self.pairings.iter().any(is_sending)
+    }
+
     /// Returns whether a polling consumer should wait, because messages of this node are on their
     /// way through the home.
     pub(super) fn awaits_home(&self, env: &Env<'_>) -> bool {
@@ -664,10 +714,6 @@ impl QueueLanes {
             return false;
         };
 
-        let is_sending = |to: &Pairing| {
-            to.restrictions.flow == Flow::Pushed
-                && to.backlog + self.moving_to(to.session.peer()).unwrap_or(0) > 0
-        };
-        gate.serving == Serving::Paused || self.pairings.iter().any(is_sending)
+        gate.serving == Serving::Paused || self.is_sending_home()
     }
 }

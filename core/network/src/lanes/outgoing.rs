@@ -4,6 +4,7 @@
 mod transfer;
 
 use super::reports::describe_refused;
+use super::unconfirmed::Unconfirmed;
 use super::{Env, Meter, deleted};
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::SessionRef;
@@ -12,7 +13,7 @@ use packhorse_lane::wire::{
 };
 use packhorse_lane::{Action, Phase, Source, SourceAction, SourceRecord};
 use packhorse_model::{LaneId, QueueName, Sequence};
-use packhorse_queue::{Actor, Reclaim};
+use packhorse_queue::{Actor, Limit, Queue, Reclaim};
 use packhorse_store::{LaneOp, RecoveredLane};
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -28,6 +29,13 @@ struct UnconfirmedBatch {
     /// The number after that of the last message.
     end: u64,
     bytes: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Refusable {
+    number: u64,
+    sequence: Sequence,
+    length: u64,
 }
 
 #[derive(Debug)]
@@ -54,9 +62,8 @@ pub(super) struct Outgoing {
     window: u64,
     unconfirmed: VecDeque<UnconfirmedBatch>,
     in_flight_bytes: u64,
-    /// The number after the last unconsumed message that was sent. After a restart, any moving
-    /// message may be one.
-    unconsumed_end: u64,
+    /// The messages in flight that a full home may refuse.
+    refusable: VecDeque<Refusable>,
     download: Option<Box<Download>>,
     retry_at_ms: u64,
     retry_delay_ms: u64,
@@ -80,7 +87,7 @@ impl Outgoing {
             window: 0,
             unconfirmed: VecDeque::new(),
             in_flight_bytes: 0,
-            unconsumed_end: 0,
+            refusable: VecDeque::new(),
             download: None,
             retry_at_ms: 0,
             retry_delay_ms: 0,
@@ -102,7 +109,6 @@ impl Outgoing {
         };
 
         Outgoing {
-            unconsumed_end: if moving.is_empty() { 0 } else { moving.end },
             source: Source::recover(lane.epoch, used, moving),
             waiting_since_ms: now_ms,
             ..Outgoing::new(lane.id)
@@ -128,12 +134,6 @@ impl Outgoing {
             Some(_) => self.bridge.is_none(),
             None => cx.members.others.contains_key(&self.id.peer),
         }
-    }
-
-    /// Returns whether [unconsumed messages](super::unconsumed) are on their way to the target.
-    pub(super) fn has_unconsumed(&self) -> bool {
-        self.source.moving().start < self.unconsumed_end
-            && !matches!(self.source.phase(), Phase::Conflict(_))
     }
 
     fn current_credit(&self) -> Option<Credit> {
@@ -163,11 +163,6 @@ impl Outgoing {
             .current_credit()
             .map_or(0, |credit| credit.awaited_limit.0);
         limit.saturating_sub(self.source.next_number())
-    }
-
-    /// Returns whether the target has sent credit in this epoch, even if that is 0.
-    pub(super) fn has_reported_credit(&self) -> bool {
-        self.current_credit().is_some()
     }
 
     pub(super) fn shortage(&self) -> Option<Shortage> {
@@ -300,7 +295,13 @@ impl Outgoing {
     }
 
     /// Handles a frame from the lane's target. An attached lane listens only to its own session.
-    pub(super) fn on_frame(&mut self, env: &mut Env<'_>, from: SessionRef, frame: ToSource) {
+    pub(super) fn on_frame(
+        &mut self,
+        env: &mut Env<'_>,
+        from: SessionRef,
+        frame: ToSource,
+        unconfirmed: &mut Unconfirmed,
+    ) {
         let is_attached = matches!(self.source.phase(), Phase::Proposed | Phase::Active);
         if is_attached && self.session != Some(from) {
             return;
@@ -312,7 +313,7 @@ impl Outgoing {
 
         self.waiting_since_ms = env.now_ms();
         match frame {
-            ToSource::Response(response) => self.on_response(env, response),
+            ToSource::Response(response) => self.on_response(env, response, unconfirmed),
             ToSource::Credit(credit) => self.credit = credit,
             ToSource::Written {
                 epoch,
@@ -327,7 +328,12 @@ impl Outgoing {
     }
 
     /// Passes the target's response to the protocol, and acts on the resulting change of phase.
-    fn on_response(&mut self, env: &mut Env<'_>, response: Response) {
+    fn on_response(
+        &mut self,
+        env: &mut Env<'_>,
+        response: Response,
+        unconfirmed: &mut Unconfirmed,
+    ) {
         let phase = self.source.phase();
         let confirmed = self.meter.totals.confirmed_total;
         // Only `Busy` is worth a retry. After any other refusal, the message must leave the lane.
@@ -338,9 +344,19 @@ impl Outgoing {
         } = response
             && phase == Phase::Active
             && epoch == self.source.epoch()
-            && reason != MessageRefusal::Busy
         {
-            self.reject(env, number, &describe_refused(reason).text);
+            match reason {
+                MessageRefusal::Busy => {}
+                MessageRefusal::TooManyMessages => {
+                    self.refuse_sends(env, number, Limit::Messages, unconfirmed)
+                }
+                MessageRefusal::TooManyBytes => {
+                    self.refuse_sends(env, number, Limit::Bytes, unconfirmed)
+                }
+                MessageRefusal::TooLarge | MessageRefusal::Sender => {
+                    self.reject(env, number, &describe_refused(reason).text)
+                }
+            }
         }
 
         self.run(env, None, |source, out| source.handle(response, out));
@@ -361,6 +377,14 @@ impl Outgoing {
             (Phase::Proposed, Phase::Conflict(conflict), _) => {
                 env.report_conflict(self.id.peer, conflict)
             }
+            (
+                _,
+                _,
+                Response::Refuse {
+                    reason: MessageRefusal::TooManyMessages | MessageRefusal::TooManyBytes,
+                    ..
+                },
+            ) => {}
             (Phase::Active, _, Response::Refuse { reason, .. }) => {
                 self.refused = Some(reason);
                 self.meter.totals.refused_total += 1;
@@ -369,6 +393,49 @@ impl Outgoing {
                 }
             }
             _ => {}
+        }
+    }
+
+    /// Removes the message that a full home has refused, and those behind it that would not have fit
+    /// either. The home has stored none of them.
+    #[cold]
+    fn refuse_sends(
+        &mut self,
+        env: &mut Env<'_>,
+        number: u64,
+        limit: Limit,
+        unconfirmed: &mut Unconfirmed,
+    ) {
+        let Some(first) = self.refusable.iter().position(|sent| sent.number == number) else {
+            return;
+        };
+        let min_length = match limit {
+            Limit::Messages => 0,
+            Limit::Bytes => self.refusable[first].length,
+        };
+
+        for sent in self.refusable.split_off(first) {
+            let Some(send) = unconfirmed.send_of(sent.sequence) else {
+                continue;
+            };
+            if send.sender.is_none() || sent.length < min_length {
+                continue;
+            }
+
+            let numbers = sent.number..sent.number + 1;
+            let is_removed = if env.queue().is_some_and(Queue::can_dead_letter_rejected) {
+                !self.reclaim(env, numbers, Reclaim::Overflow).is_empty()
+            } else {
+                let left = env.queues.change(env.cx, env.id, |queue, turn, _| {
+                    queue
+                        .lanes_mut()
+                        .left(self.id, self.source.used(), numbers, turn)
+                });
+                left.is_some_and(|left| left.count > 0)
+            };
+            if is_removed {
+                unconfirmed.refuse(env, send, limit);
+            }
         }
     }
 

@@ -253,7 +253,8 @@ impl Outlets {
                 Frame::ToSource {
                     body: ToSource::Credit(_) | ToSource::Written { .. },
                     ..
-                } => false,
+                }
+                | Frame::Usage { .. } => false,
                 _ => true,
             };
         }

@@ -53,21 +53,16 @@ pub(super) struct Pairing {
     generation: Option<u64>,
     remote_generation: Option<u64>,
     pub(super) remote_demand_since_ms: u64,
-    /// When the peer last lost its demand.
-    pub(super) remote_left_ms: u64,
     pub(super) selection: Selection,
     /// The selectors for the next advert, and when they were collected.
     pub(super) selectors: Selectors,
     pub(super) selectors_ms: u64,
     /// Ready messages that may go to this peer. Apart from zero, this is an estimate.
     pub(super) backlog: u64,
-    /// The peer is a node that takes messages without demand: as their home or lender, or because
-    /// of a drain or a shutdown.
+    /// The peer is a node that takes messages without demand: as their home, or because of a drain.
     pub(super) evacuates: bool,
-    /// The reason for `evacuates` is a shutdown, which leaves the persistent messages here.
-    pub(super) keeps_persistent: bool,
-    /// What the consumers of the peer wait for has been recorded during this session.
-    pub(super) has_known_credit: bool,
+    /// The peer has asked for an advert, as it does for a poll, since the home last looked.
+    pub(super) has_asked: bool,
     pub(super) plain: Option<Box<PlainLinks>>,
     /// Only for a temporary name: how far to look it up through this peer.
     pub(super) lookup_hops: Option<u8>,
@@ -91,8 +86,6 @@ struct AdvertExchange {
     must_ask: bool,
     peer_question: u64,
     owes_answer: bool,
-    /// The peer has sent an advert over this session.
-    has_received: bool,
     retry_at_ms: u64,
     retry_delay_ms: u64,
 }
@@ -130,14 +123,12 @@ impl Pairing {
             generation: None,
             remote_generation: None,
             remote_demand_since_ms: 0,
-            remote_left_ms: 0,
             selection: Selection::default(),
             selectors: Vec::new(),
             selectors_ms: 0,
             backlog: 0,
             evacuates: false,
-            keeps_persistent: false,
-            has_known_credit: false,
+            has_asked: false,
             plain: session.plain.then(Box::default),
             lookup_hops: is_temporary.then_some(0),
             subscriber_set: env
@@ -278,14 +269,12 @@ impl Pairing {
     }
 
     /// Returns whether a node that shuts down still takes this peer's messages. It borrows nothing
-    /// more, is no successor for a home, and takes nothing that it would have to hand over again.
+    /// more, and is no successor for a home.
     fn receives_at_shutdown(&self, env: &Env<'_>) -> bool {
         if self.restrictions.is_homed {
             return self.restrictions.report.is_home;
         }
-        self.restrictions.intake == Intake::Returned
-            || self.is_temporary()
-            || env.id.kind() == QueueKind::Forwarder
+        self.is_temporary() || env.id.kind() == QueueKind::Forwarder
     }
 
     /// Returns whether a polling consumer should wait for this peer.
@@ -301,11 +290,6 @@ impl Pairing {
     /// Asks the peer for an advert. It will reflect all that this visit sends, including credit.
     pub(super) fn ask(&mut self) {
         self.exchange.must_ask = true;
-    }
-
-    /// Returns whether the state of the peer's queue is known.
-    pub(super) fn has_advert(&self) -> bool {
-        self.exchange.has_received
     }
 
     /// Returns whether the peer has answered all questions.
@@ -330,7 +314,6 @@ impl Pairing {
             ..
         } = advert;
         let now_ms = env.now_ms();
-        self.exchange.has_received = true;
 
         // An answer to the latest question ends the wait. Any other advert restarts its timeout.
         if answer >= self.exchange.question {
@@ -354,6 +337,7 @@ impl Pairing {
         let is_new_question =
             question > 0 && (queue, question) != (self.remote_id, self.exchange.peer_question);
         self.exchange.owes_answer |= is_new_question;
+        self.has_asked |= is_new_question;
         self.remote_id = queue.max(self.remote_id);
         self.remote_generation = generation;
         self.exchange.peer_question = question;
@@ -364,11 +348,9 @@ impl Pairing {
             state.demand = Vec::new();
         }
 
-        // Note when demand begins or ends. `has_demand` still refers to the previous advert.
+        // Note when demand begins. `has_demand` still refers to the previous advert.
         if !self.has_demand() {
             self.remote_demand_since_ms = now_ms;
-        } else if state.demand.is_empty() {
-            self.remote_left_ms = now_ms;
         }
         if state.refusal == Some(LaneRefusal::Gone) {
             self.exchange.retry_at_ms = now_ms + MIN_RETRY_MS;
@@ -468,10 +450,6 @@ impl Pairing {
             return sent.demand.is_empty() && !state.demand.is_empty();
         }
 
-        let Restrictions {
-            is_homed, report, ..
-        } = &self.restrictions;
-        let needs_reports = *is_homed || report.lends || report.holds;
         // A user without permission learns only of queues that the bridge names.
         let is_named = || self.session.terms.include.has_name(name.as_str());
         // A node's demand was ignored if it came before the catalog had created the queue here.
@@ -484,7 +462,7 @@ impl Pairing {
                     .any(|other| relays(&self.session, other) && other.terms.covers(name))
         };
 
-        needs_reports
+        self.restrictions.needs_reports
             || may_relay()
             || state.supply > 0
             || !state.demand.is_empty()

@@ -1,19 +1,19 @@
 //! The pairings and lanes of one queue, and the visit that updates them. They outlive the queue for
 //! as long as a lane is open.
 
-use super::incoming::Incoming;
-use super::last_credit::LastCredit;
+use super::incoming::{Checks, Incoming};
 use super::ordering::OrderState;
 use super::outgoing::Outgoing;
 use super::pairing::Pairing;
 use super::replies::{ReplyPath, reply_session};
 use super::selection::Local;
 use super::turns::Turns;
+use super::unconfirmed::Unconfirmed;
 use super::{Env, deleted};
 use packhorse_engine::mail::{Abandonment, LargeEvent, Session, SessionRef};
 use packhorse_engine::queues::Demand;
 use packhorse_lane::wire::{Advert, Frame, LaneRefusal, Request, ToSource, ToTarget, Wire};
-use packhorse_model::{LaneId, LaneRole, QueueId, QueueKind, QueueName};
+use packhorse_model::{DuplicateId, LaneId, LaneRole, QueueId, QueueKind, QueueName};
 use packhorse_store::RecoveredLane;
 
 /// How long consumers must be without credit before demand is relayed past them.
@@ -29,10 +29,8 @@ pub(super) struct QueueLanes {
     pub(super) outgoing: Vec<Outgoing>,
     pub(super) incoming: Vec<Incoming>,
     pub(super) activity: Activity,
-    pub(super) last_credit: LastCredit,
+    pub(super) unconfirmed: Unconfirmed,
     pub(super) reply_path: Option<Box<ReplyPath>>,
-    /// Other nodes' messages may be taking turns with the backlog.
-    pub(super) interleaves: bool,
     pub(super) turns: Turns,
     pub(super) ordering: Option<Box<OrderState>>,
     has_restored_ordering: bool,
@@ -135,8 +133,7 @@ impl QueueLanes {
         }
         match lane.id.role {
             LaneRole::Source => {
-                push_exact(&mut self.outgoing, Outgoing::recover(lane, env.now_ms()));
-                self.recover_last_credit(env, lane.id.peer);
+                push_exact(&mut self.outgoing, Outgoing::recover(lane, env.now_ms()))
             }
             LaneRole::Target => push_exact(&mut self.incoming, Incoming::recover(lane)),
         }
@@ -148,7 +145,7 @@ impl QueueLanes {
             && self.incoming.is_empty()
             && self.ordering.is_none()
             && self.reply_path.is_none()
-            && self.last_credit.is_empty()
+            && self.unconfirmed.is_empty()
     }
 
     /// Returns whether the queue is a temporary destination, or a proxy for one.
@@ -260,13 +257,10 @@ impl QueueLanes {
             lane.send_chunks(env);
         }
         if let Some(name) = self.name.clone() {
-            self.send_with_unconsumed(env, &name);
-            self.report_last_credit(env);
+            self.send(env, &name);
             self.report_peer_credit(env);
             let holds_drains = self.receive(env, &name);
-            let is_watched = !self.pairings.is_empty()
-                || self.ordering.is_some()
-                || !self.last_credit.is_empty();
+            let is_watched = !self.pairings.is_empty() || self.ordering.is_some();
             env.queues.watch(env.id, is_watched, holds_drains);
         }
 
@@ -328,8 +322,22 @@ impl QueueLanes {
         let position = self.incoming.iter().position(|lane| lane.id == id);
         match (position, body, &self.name) {
             (Some(at), ToTarget::Transfer(transfer), _) => {
-                self.turns.on_arrival();
-                self.incoming[at].on_transfer(env, transfer, via, &self.outgoing)
+                self.incoming[at].on_transfer(env, transfer, Checks::default(), via, &self.outgoing)
+            }
+            (
+                Some(at),
+                ToTarget::Send {
+                    id,
+                    is_refusable,
+                    transfer,
+                },
+                _,
+            ) => {
+                let checks = Checks {
+                    id: id.map(DuplicateId),
+                    is_refusable,
+                };
+                self.incoming[at].on_transfer(env, transfer, checks, via, &self.outgoing)
             }
             (
                 Some(at),
@@ -395,7 +403,7 @@ impl QueueLanes {
             .find(|lane| (lane.id.peer, lane.id.peer_queue) == (from.peer(), target));
 
         match (lane.filter(|lane| lane.is_open()), body) {
-            (Some(lane), body) => lane.on_frame(env, from.id, body),
+            (Some(lane), body) => lane.on_frame(env, from.id, body, &mut self.unconfirmed),
 
             // The target takes the lane to be open, so the frame that closed it was lost with its
             // connection. Send that again.

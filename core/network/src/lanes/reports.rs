@@ -69,7 +69,7 @@ fn describe_shortage(shortage: Shortage) -> Stall {
 
 pub(super) fn describe_refused(reason: MessageRefusal) -> Stall {
     let (code, text) = match reason {
-        MessageRefusal::Busy => (
+        MessageRefusal::Busy | MessageRefusal::TooManyMessages | MessageRefusal::TooManyBytes => (
             "target-full",
             "the destination has no capacity for the next message",
         ),

@@ -3,8 +3,8 @@
 
 use super::Env;
 use super::pairing::Pairing;
-use packhorse_lane::wire::{Frame, OrderReport};
-use packhorse_model::{BrokerId, Head, HeadFlags, Origin, QueueId, Sequence};
+use packhorse_lane::wire::{Frame, OrderReport, Usage};
+use packhorse_model::{BrokerId, Origin, QueueId, Sequence};
 
 /// The restrictions on the messages that cross one pairing. Each visit derives them anew, and the
 /// default restricts nothing.
@@ -15,6 +15,12 @@ pub(super) struct Restrictions {
     pub(super) intake: Intake,
     /// The queue has a home, or waits for one.
     pub(super) is_homed: bool,
+    /// The two queues must know of each other, even without supply or demand.
+    pub(super) needs_reports: bool,
+    /// The home takes the peer's messages beyond its limits, unless their producers can be refused.
+    pub(super) admits_all: bool,
+    /// Messages that are withheld now may go to the peer in a moment.
+    pub(super) may_supply: bool,
     /// What this node tells the peer about the queue's home and loans.
     pub(super) report: OrderReport,
 }
@@ -42,7 +48,8 @@ pub(super) struct SendPolicy {
     /// If set, only messages with a lower sequence number are sent.
     pub(super) below: Option<Sequence>,
     pub(super) includes_delayed: bool,
-    pub(super) lending: Lending,
+    /// The messages must be consumed at the peer, or come back.
+    pub(super) lends: bool,
 }
 
 /// Selects messages by the node that they came from.
@@ -50,23 +57,10 @@ pub(super) struct SendPolicy {
 pub(super) enum Scope {
     #[default]
     All,
-    /// Messages that are not borrowed, and those from this lender, which has given up its claim to
-    /// them.
-    NotBorrowed(Option<BrokerId>),
     LentBy(BrokerId),
     /// Messages that this former home has lent, or that the local node has lent since the handover.
     Inherited(BrokerId),
     NotLentBy(BrokerId),
-    PublishedAt(BrokerId),
-}
-
-/// Which of the sent messages are only lent, and so must be consumed at the peer or come back.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Lending {
-    #[default]
-    Nothing,
-    Groups,
-    Everything,
 }
 
 /// What happens to the peer's messages.
@@ -84,9 +78,10 @@ pub(super) enum Intake {
     Closed,
 }
 
-impl Intake {
-    pub(super) fn ignores_limits(self) -> bool {
-        matches!(self, Intake::Unlimited | Intake::Returned)
+impl Restrictions {
+    /// Returns whether the peer's messages get in although the queue is full.
+    pub(super) fn ignores_limits(&self) -> bool {
+        self.admits_all || matches!(self.intake, Intake::Unlimited | Intake::Returned)
     }
 }
 
@@ -106,26 +101,10 @@ impl SendPolicy {
         let lender = || Origin::lender(&origin?.route);
         match self.scope {
             Scope::All => true,
-            Scope::PublishedAt(node) => {
-                // An encoded route begins with the id of the message's first broker.
-                origin.is_some_and(|origin| origin.route.starts_with(&node.0))
-            }
-            Scope::NotBorrowed(former) => {
-                lender().is_none_or(|node| node == own || Some(node) == former)
-            }
             Scope::LentBy(node) => lender() == Some(node),
             Scope::Inherited(former) => lender().is_some_and(|node| node == former || node == own),
             Scope::NotLentBy(node) => lender() != Some(node),
         }
-    }
-
-    pub(super) fn is_unconsumed(&self) -> bool {
-        matches!(self.scope, Scope::PublishedAt(_))
-    }
-
-    pub(super) fn lends(&self, head: &Head) -> bool {
-        self.lending == Lending::Everything
-            || self.lending == Lending::Groups && head.flags.has(HeadFlags::GROUPED)
     }
 }
 
@@ -134,6 +113,8 @@ impl SendPolicy {
 pub(super) struct Reports {
     pub(super) heard: Option<(QueueId, OrderReport)>,
     sent: Option<(QueueId, OrderReport)>,
+    pub(super) heard_usage: Usage,
+    pub(super) sent_usage: Usage,
 }
 
 impl Pairing {

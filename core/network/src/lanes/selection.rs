@@ -32,8 +32,6 @@ pub(super) struct Rules {
     pub(super) evacuates: bool,
     /// Messages that are not due yet go too.
     pub(super) takes_delayed: bool,
-    /// Persistent messages stay here, because this node only shuts down.
-    pub(super) keeps_persistent: bool,
     pub(super) local: Local,
     /// The peer's consumers have come after the last local one left.
     pub(super) has_successor: bool,
@@ -145,11 +143,7 @@ impl Selection {
         // The search starts over if a message that it has passed over may go now.
         if self.rules != Some(rules) || self.shortest_delay_ms.is_some_and(|delay| delay <= idle_ms)
         {
-            self.cursor = if rules.keeps_persistent {
-                LaneCursor::non_persistent()
-            } else {
-                LaneCursor::default()
-            };
+            self.cursor = LaneCursor::default();
             self.rules = Some(rules);
             self.shortest_delay_ms = None;
         }

@@ -1,12 +1,11 @@
 //! The sending half of a visit: chooses a session per peer, opens and closes lanes, and shares the
 //! backlog among them.
 
-use super::last_credit::UNKNOWN;
 use super::matching::covers;
 use super::outgoing::Outgoing;
 use super::pairing::Pairing;
 use super::queue_lanes::{Activity, QueueLanes, push_exact};
-use super::restrictions::{Flow, Lending};
+use super::restrictions::{Flow, Scope};
 use super::selection::{Local, Rules};
 use super::{Env, deleted};
 use packhorse_lane::wire::{LaneRefusal, Shortage};
@@ -98,171 +97,14 @@ impl QueueLanes {
         }
     }
 
-    /// Keeps the queue from dropping its recovered messages before `peer` has said whether it waits
-    /// for them.
-    pub(super) fn recover_last_credit(&mut self, env: &mut Env<'_>, peer: BrokerId) {
-        self.last_credit.set_unknown(peer);
-        let total = self.last_credit.total();
-        env.queues.lend(env.cx, env.id, |queue, _, _| {
-            queue.entries_mut().set_last_peer_credit(total)
-        });
-    }
-
-    /// Tells the queue how many messages it must neither drop nor expire, also for nodes that are out
-    /// of contact.
-    pub(super) fn report_last_credit(&mut self, env: &mut Env<'_>) {
-        let Some(queue) = env.queue() else {
-            return self.last_credit.clear();
-        };
-        let before = queue.entries().last_peer_credit();
-        let was_recent = queue.entries().is_last_peer_credit_recent();
-        let is_over_limit = queue.capacity().is_over_limit();
-        let has_expiring = queue.indexed().timers().has_expiring();
-        let expires = spares_awaited_from_expiry(queue);
-
-        // A shutdown pauses queues too.
-        let is_paused = queue.is_paused() && !env.shared.shutdown.has_begun();
-        if (queue.capacity().drops_oldest() || expires)
-            && !is_paused
-            && env.cx.network.cluster.is_some()
-        {
-            self.update_last_credit(env);
-        } else {
-            self.last_credit.clear();
-        }
-
-        let total = self.last_credit.total();
-        let stale_at_ms = self.last_credit.stale_at_ms(silent_node_grace_ms(env));
-        let is_recent = expires && env.now_ms() < stale_at_ms;
-        if is_recent && has_expiring && stale_at_ms < u64::MAX {
-            env.revisit_at(stale_at_ms);
-        }
-
-        let apply = |queue: &mut Queue| {
-            queue.entries_mut().set_last_peer_credit(total);
-            queue.entries_mut().set_last_peer_credit_recent(is_recent);
-        };
-
-        let spares_fewer = total < before || (was_recent && !is_recent);
-        if spares_fewer && (is_over_limit || has_expiring) {
-            env.queues
-                .change(env.cx, env.id, |queue, _, _| apply(queue));
-        } else if total != before || is_recent != was_recent {
-            env.queues.lend(env.cx, env.id, |queue, _, _| apply(queue));
-        }
-    }
-
-    fn update_last_credit(&mut self, env: &mut Env<'_>) {
-        self.last_credit.doubt_all(env.now_ms());
-        if self.activity.demand.stopped || env.shared.shutdown.has_begun() {
-            return self.doubt_credit_of_nodes(env);
-        }
-
-        self.last_credit.follow_members(&env.cx.members);
-        if self.is_demand_unclear(env) || self.last_credit.awaits_members() {
-            self.doubt_credit_of_nodes(env);
-        } else {
-            self.follow_credit_of_nodes(env);
-        }
-    }
-
-    /// Returns whether messages are being passed on or taken back, so that the credit of the other nodes
-    /// says little about their consumers.
-    fn is_demand_unclear(&self, env: &Env<'_>) -> bool {
-        let Some(ordering) = &self.ordering else {
-            return false;
-        };
-        let is_withheld = |pairing: &Pairing| pairing.restrictions.flow == Flow::Withheld;
-        ordering.hides_demand(env) || self.pairings.iter().any(is_withheld)
-    }
-
-    /// Keeps the messages until each of the other nodes has reported its credit again.
-    fn doubt_credit_of_nodes(&mut self, env: &Env<'_>) {
-        let drops_oldest = env
-            .queue()
-            .is_some_and(|queue| queue.capacity().drops_oldest());
-        for pairing in self.pairings.iter_mut().filter(|pairing| pairing.is_node()) {
-            let node = pairing.session.peer();
-
-            // A home takes all messages, and only it knows who waits for them.
-            let is_home = pairing.has_reported(|report| report.is_home);
-            pairing.has_known_credit = is_home;
-            if is_home && !is_silent(env, pairing) {
-                self.last_credit.set(node, UNKNOWN);
-                continue;
-            }
-
-            if pairing.has_demand() {
-                self.last_credit.note_consumers(node);
-            } else if drops_oldest {
-                self.last_credit.set_unknown(node);
-            }
-        }
-    }
-
-    /// Records the credit of the nodes that are in contact, and asks those that have not reported yet.
-    fn follow_credit_of_nodes(&mut self, env: &mut Env<'_>) {
-        for at in 0..self.pairings.len() {
-            let pairing = &self.pairings[at];
-            let node = pairing.session.peer();
-            if !pairing.session.is_cluster() || is_silent(env, pairing) {
-                continue;
-            }
-            if self.route_to(env, node).is_some_and(|route| route != at) {
-                continue;
-            }
-
-            if !pairing.has_advert() {
-                if pairing.has_answered() && self.last_credit.has(node) {
-                    self.pairings[at].ask();
-                }
-                continue;
-            }
-
-            // One of the nodes may be behind the log, and then takes no messages for a moment.
-            let is_behind = pairing.remote_exists && !pairing.is_same_generation();
-            if !is_behind && !self.awaits_credit_of(env, at) {
-                let credit = self.credit_of_node(env, at);
-                let is_ready_only = env
-                    .queue()
-                    .is_some_and(|queue| queue.policy().limit_ready_only);
-                let pairing = &self.pairings[at];
-                let mut selectors = pairing.remote.selectors.iter();
-                let has_open_selector = selectors.any(|(_, credit)| *credit > 0);
-
-                // With a selector or a limit on ready messages, more may follow than the credit says.
-                let is_matched = has_open_selector && (credit > 0 || pairing.backlog > 0);
-                if is_matched || (credit > 0 && is_ready_only) {
-                    self.last_credit.set(node, UNKNOWN);
-                } else {
-                    // The messages in transit have used credit, and come back if the session ends.
-                    let moving = self.moving_to(node).unwrap_or(0);
-                    self.last_credit.set(node, credit.saturating_add(moving));
-                }
-                self.pairings[at].has_known_credit = true;
-            }
-        }
-    }
-
-    /// Returns whether a node that has connected anew must say if its consumers still wait. One that is
-    /// not being read is missing from the advert, and shows only in the credit of a lane.
-    fn awaits_credit_of(&self, env: &Env<'_>, at: usize) -> bool {
-        let pairing = &self.pairings[at];
-        let node = pairing.session.peer();
-        if pairing.has_known_credit || !self.last_credit.has(node) {
-            return false;
-        }
-
-        let lane = self.lane_of(pairing).map(|lane| &self.outgoing[lane]);
-        !lane.is_some_and(Outgoing::has_reported_credit)
-            && pairing.remote_exists
-            && pairing.remote.refusal.is_none()
-            && self.route_to(env, node) == Some(at)
-    }
-
     /// Returns how many messages a node would take, now or once its consumers can receive again.
     fn credit_of_node(&self, env: &mut Env<'_>, at: usize) -> u64 {
         let pairing = &self.pairings[at];
+        if pairing.has_reported(|report| report.is_home) {
+            let is_awaited = pairing.reports.heard_usage.is_awaited;
+            return if is_awaited { u16::MAX.into() } else { 0 };
+        }
+
         let is_reachable = pairing.session.is_cluster()
             && pairing.remote_exists
             && pairing.remote.refusal.is_none()
@@ -292,13 +134,6 @@ impl QueueLanes {
     fn estimate_credit(&self, env: &Env<'_>, pairing: &Pairing) -> u64 {
         let lane_credit = match self.lane_of(pairing).map(|lane| &self.outgoing[lane]) {
             Some(lane) if lane.shortage().is_some() => 0,
-            // An idle home has withdrawn its credit, and grants it again for the first message.
-            Some(lane)
-                if pairing.has_reported(|report| report.is_home)
-                    && lane.credit() + lane.moving() == 0 =>
-            {
-                pairing.session.terms.window.into()
-            }
             // The size limit is known only while the lane is active and the target has sent credit.
             Some(lane) if lane.max_message_bytes().is_some() => lane.credit().max(1),
             // The lane opens with the first message.
@@ -307,20 +142,14 @@ impl QueueLanes {
         lane_credit.min(awaited_by(env, pairing))
     }
 
-    /// Marks the pairings over which messages are pushed to a node. A node that drains or shuts
-    /// down chooses a single node for each queue, which keeps the messages in order.
+    /// Marks the pairings over which messages are pushed to a node. A node that drains chooses a
+    /// single node for each queue without a home.
     fn choose_evacuation(&mut self, env: &Env<'_>, name: &QueueName) {
-        // A forwarder has only one destination, and always pushes to it.
-        let hands_over = env.hands_over_messages() && env.id.kind() != QueueKind::Forwarder;
-
-        // The lowest rank wins: a node that can take the messages, then one that has borrowed earlier
-        // ones of their groups, then one with consumers, then the one that is already chosen. Unlike
-        // a drain, a shutdown cannot wait for a stalled node.
+        // The lowest rank wins: a node that can take the messages, then one with consumers, then the one
+        // that is already chosen.
         let rank = |pairing: &&Pairing| {
             (
                 self.obstacle(env, pairing),
-                hands_over && self.is_stalled(env, pairing),
-                hands_over && !self.has_lent_to(pairing),
                 !pairing.has_demand(),
                 !pairing.evacuates,
                 pairing.session.peer(),
@@ -336,30 +165,13 @@ impl QueueLanes {
         let is_job_target = || env.shared.job_targets.values().any(|id| *id == env.id);
         let drains = env.shared.draining && !is_retained() && !is_job_target();
         let nodes = self.pairings.iter().filter(|pairing| {
-            let flow = pairing.restrictions.flow;
-            let is_awaited = hands_over && flow == Flow::Withheld && self.has_lent_to(pairing);
-            (drains || hands_over)
-                && pairing.session.is_cluster()
-                && (flow == Flow::Usual || is_awaited)
-                && !pairing.restrictions.is_homed
+            drains && pairing.session.is_cluster() && !pairing.restrictions.is_homed
         });
         let chosen = nodes.min_by_key(rank).map(|pairing| pairing.session.id);
-        let has_groups = env
-            .queue()
-            .is_some_and(|queue| queue.indexed().has_groups());
-        let excludes_others = hands_over && has_groups && chosen.is_some();
 
         for pairing in &mut self.pairings {
             let is_chosen = chosen == Some(pairing.session.id);
             pairing.evacuates = is_chosen || pairing.restrictions.flow == Flow::Pushed;
-            pairing.keeps_persistent = is_chosen && !drains;
-            if is_chosen {
-                // A lent message would have to come back to this node.
-                pairing.restrictions.send_policy.lending = Lending::Nothing;
-            } else if excludes_others && pairing.restrictions.flow == Flow::Usual {
-                // A push releases the groups, so another node could claim a part of one.
-                pairing.restrictions.flow = Flow::Withheld;
-            }
         }
     }
 
@@ -376,18 +188,6 @@ impl QueueLanes {
             Shortage::Full | Shortage::Disk => Some(Obstacle::Full),
             Shortage::NoDemand => None,
         }
-    }
-
-    fn has_lent_to(&self, pairing: &Pairing) -> bool {
-        let node = pairing.session.peer();
-        let ordering = self.ordering.as_ref();
-        ordering.is_some_and(|ordering| ordering.loans.is_open(node) == Some(true))
-    }
-
-    /// Returns whether a node has refused the latest message, or is paused or cut off.
-    fn is_stalled(&self, env: &Env<'_>, pairing: &Pairing) -> bool {
-        let lane = self.lane_of(pairing).map(|at| &self.outgoing[at]);
-        lane.is_some_and(|lane| lane.refused.is_some()) || is_silent(env, pairing)
     }
 
     /// Returns the pairing that carries messages to a peer. One that pushes is preferred, and then
@@ -503,7 +303,6 @@ impl QueueLanes {
         let takes_turns = pairing.turns.share.is_some();
         let is_needed = has_messages_to_send
             || takes_turns
-            || (!env.shared.draining && self.awaits_credit_of(env, at))
             || (pairing.has_demand() && !env.shared.draining && is_relay());
 
         let id = LaneId {
@@ -578,7 +377,7 @@ impl QueueLanes {
         );
         let (cursor, mut filter) = pairing.selection.prepare(rules, idle_ms.unwrap_or(0));
         let sent = lane.map_or(0, |lane| {
-            lane.send_messages(env, &rules, share, cursor, &mut filter)
+            lane.send_messages(env, &rules, &self.unconfirmed, share, cursor, &mut filter)
         });
 
         // A loan must be stored in the same batch as the departure of its messages.
@@ -604,9 +403,8 @@ impl QueueLanes {
         match backlog {
             Some(Backlog::Ready) => pairing.backlog = surplus - sent,
             Some(Backlog::Searching) => {
-                // A polling consumer waits for the result of its selector, and a shutdown for the
-                // non-persistent messages.
-                let is_awaited = !pairing.remote.selectors.is_empty() || rules.keeps_persistent;
+                // A polling consumer waits for the result of its selector.
+                let is_awaited = !pairing.remote.selectors.is_empty();
                 pairing.backlog = is_awaited.into();
                 env.revisit();
             }
@@ -639,7 +437,7 @@ impl QueueLanes {
 
     /// Returns how many ready messages the local consumers leave to a peer.
     fn surplus(&self, env: &mut Env<'_>, pairing: &Pairing) -> u64 {
-        let is_stopped = self.activity.demand.stopped && !leaves_at_shutdown(env, pairing);
+        let is_stopped = self.activity.demand.stopped && !leaves_stopped_queue(env, pairing);
         if is_stopped || pairing.restrictions.flow == Flow::Withheld {
             return 0;
         }
@@ -715,17 +513,19 @@ impl QueueLanes {
     }
 }
 
-/// Returns whether messages go to their lender, their next home or the node that takes the
-/// non-persistent ones, although a shutdown has stopped the queue.
-fn leaves_at_shutdown(env: &Env<'_>, pairing: &Pairing) -> bool {
-    if pairing.pushes() && pairing.session.is_cluster() && env.hands_over_messages() {
-        return true;
-    }
-
+/// Returns whether messages go to their home or to the next one, although a pause or a shutdown has
+/// stopped the queue.
+fn leaves_stopped_queue(env: &Env<'_>, pairing: &Pairing) -> bool {
     let report = pairing.restrictions.report;
-    env.shared.shutdown.has_begun()
-        && (report.returns || report.hands_over)
-        && env.queue().is_some_and(|queue| !queue.is_paused())
+    let is_paused = env.queue().is_some_and(Queue::is_paused);
+    let is_new = matches!(pairing.restrictions.send_policy.scope, Scope::NotLentBy(_));
+
+    // The last step of a shutdown pauses the queue, and stores copies of its messages.
+    if env.shared.shutdown.has_begun() {
+        !is_paused && (is_new || report.returns || report.hands_over)
+    } else {
+        is_new || (is_paused && report.returns)
+    }
 }
 
 /// Returns whether a limit, a time to live or a newer value may remove the messages of a queue that
@@ -736,11 +536,6 @@ pub(super) fn removes_backlog(queue: &Queue) -> bool {
         || policy.limit_ready_only
         || queue.capacity().drops_oldest()
         || policy.last_value_key.is_some()
-}
-
-fn silent_node_grace_ms(env: &Env<'_>) -> u64 {
-    let cluster = env.cx.network.cluster.as_ref();
-    cluster.map_or(0, |cluster| cluster.silent_node_grace_ms)
 }
 
 /// Returns whether a queue can have messages that expire only if no consumer waits for them.
@@ -808,7 +603,6 @@ fn rules(env: &Env<'_>, pairing: &Pairing, lane: Option<&Outgoing>, activity: &A
         evacuates: *evacuates || pairing.subscriber_set.is_some() || pairing.restrictions.is_homed,
         send_policy: pairing.restrictions.send_policy,
         takes_delayed: takes_delayed(env, pairing),
-        keeps_persistent: pairing.keeps_persistent,
         has_successor: has_successor(activity, pairing),
         is_urgent: pairing.is_node() && env.queue().is_some_and(may_lose_messages),
         local: if pairing.is_node() {
@@ -832,25 +626,17 @@ fn has_successor(activity: &Activity, pairing: &Pairing) -> bool {
 
 /// Returns whether the peer also gets messages whose delivery delay has not ended.
 fn takes_delayed(env: &Env<'_>, pairing: &Pairing) -> bool {
-    let is_leaving = env.shared.draining || env.hands_over_messages();
-    (is_leaving || pairing.restrictions.send_policy.includes_delayed)
+    (env.shared.draining || pairing.restrictions.send_policy.includes_delayed)
         && pairing.pushes()
         && pairing.is_node()
 }
 
 /// Returns how many messages go to a peer although they are not due.
 fn delayed(env: &Env<'_>, pairing: &Pairing) -> u64 {
-    let Some(queue) = env.queue() else {
-        return 0;
-    };
-    if !takes_delayed(env, pairing) {
-        return 0;
+    match env.queue() {
+        Some(queue) if takes_delayed(env, pairing) => queue.stats().scheduled,
+        _ => 0,
     }
-
-    let (paged, _) = queue.indexed().paged();
-    let all_stay =
-        pairing.keeps_persistent && paged == 0 && !queue.indexed().has_delayed_non_persistent();
-    if all_stay { 0 } else { queue.stats().scheduled }
 }
 
 /// Returns whether demand comes from a node that is paused or cut off. Its session ends only later,

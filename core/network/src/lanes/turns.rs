@@ -1,7 +1,7 @@
 //! Makes the consumers of all nodes take turns, by their priorities, as on one broker.
 //!
-//! This applies to the queues of AMQP 0-9-1, whose workers often have a prefetch of hundreds. In
-//! other queues local consumers come first, and would take a whole batch of jobs.
+//! The home of a queue deals them out. Otherwise its own consumers would come first, and a prefetch of
+//! hundreds would take a whole batch of jobs.
 
 use super::Env;
 use super::pairing::Pairing;
@@ -10,7 +10,7 @@ use super::restrictions::Flow;
 use packhorse_engine::options::Cluster;
 use packhorse_lane::wire::Frame;
 use packhorse_model::QueueId;
-use packhorse_queue::{Contenders, LocalTurns};
+use packhorse_queue::{Contenders, Gate, LocalTurns};
 
 /// How long messages wait for the lane to a node whose consumers have a higher priority.
 const PRIORITY_WAIT_MS: u64 = 250;
@@ -27,8 +27,6 @@ pub(super) struct Turns {
     /// The virtual time of the latest turn.
     clock: u64,
     local_time: u64,
-    /// The messages that other nodes have sent since the last visit. They have had their turn.
-    arrivals: u64,
     /// Since when messages have waited for a node with a higher priority, without any leaving.
     waiting_since_ms: Option<u64>,
 }
@@ -86,18 +84,13 @@ struct Taker {
 pub(super) enum LocalShare {
     /// The consumers take no turns.
     Unlimited,
-    /// They get all that the lanes neither send nor defer, and this many that are still arriving.
-    Rest { arriving: u64 },
+    /// They get all that the lanes neither send nor defer.
+    Rest,
     /// They get only this many, because the other messages wait for a higher priority.
     Only(u64),
 }
 
 impl Turns {
-    #[inline]
-    pub(super) fn on_arrival(&mut self) {
-        self.arrivals += 1;
-    }
-
     /// Restarts the wait for a higher priority, because messages have left.
     pub(super) fn on_sent(&mut self) {
         self.waiting_since_ms = None;
@@ -210,15 +203,11 @@ impl QueueLanes {
         let Some(queue) = env.queue() else {
             return false;
         };
-        let moves_promptly = |cluster: &Cluster| {
-            cluster.redistribute && cluster.redistribution_delay_ms <= MAX_DELAY_MS
-        };
-        let is_homed = |pairing: &Pairing| pairing.restrictions.is_homed;
+        let moves_promptly = |cluster: &Cluster| cluster.redistribution_delay_ms <= MAX_DELAY_MS;
         let demand = &self.activity.demand;
 
-        queue.policy().queue_type.is_some()
+        Gate::is_homed(queue)
             && env.cx.network.cluster.as_ref().is_some_and(moves_promptly)
-            && !self.pairings.iter().any(is_homed)
             && !queue.indexed().has_groups()
             && !demand.selects
             && demand.unwanted == 0
@@ -230,7 +219,6 @@ impl QueueLanes {
 
     /// Decides which nodes get the ready messages, and sets the share of each pairing.
     pub(super) fn assign_turns(&mut self, env: &mut Env<'_>) -> LocalShare {
-        let arrivals = std::mem::take(&mut self.turns.arrivals);
         let can_take_turns = self.can_take_turns(env);
         let local = match env.queue() {
             Some(queue) if can_take_turns => LocalTurns::contenders(queue),
@@ -260,7 +248,7 @@ impl QueueLanes {
         // The local consumers keep what they were given earlier, as far as they have credit.
         let ready = env.ready();
         let credit = self.activity.demand.credit;
-        let allowed = env.queue().and_then(LocalTurns::allowance).unwrap_or(0) + arrivals;
+        let allowed = env.queue().and_then(LocalTurns::allowance).unwrap_or(0);
         let kept = allowed.min(ready).min(credit);
         if local.count > 0 {
             let taker = Taker {
@@ -293,12 +281,10 @@ impl QueueLanes {
             }
         }
 
-        let staged = env.queue().map_or(0, |queue| queue.stats().staged);
-        let arriving = allowed.saturating_sub(ready).min(staged);
         if is_waiting {
-            LocalShare::Only(kept + local_share + arriving)
+            LocalShare::Only(kept + local_share)
         } else {
-            LocalShare::Rest { arriving }
+            LocalShare::Rest
         }
     }
 
@@ -350,9 +336,9 @@ impl QueueLanes {
         let allowance = match share {
             _ if self.activity.demand.consumers == 0 => None,
             LocalShare::Unlimited => None,
-            LocalShare::Rest { arriving } => {
+            LocalShare::Rest => {
                 let deferred = self.pairings.iter().map(|pairing| pairing.turns.deferred);
-                Some(queue.ready().saturating_sub(deferred.sum()) + arriving)
+                Some(queue.ready().saturating_sub(deferred.sum()))
             }
             LocalShare::Only(count) => Some(count),
         };

@@ -1,11 +1,11 @@
 //! Lets the other nodes go on at once when this one shuts down or is removed. It gives up its
-//! homes and non-persistent messages, and then its lease, claims and vote. Its sessions stay open
+//! homes and borrowed messages, and then its lease, claims and vote. Its sessions stay open
 //! until the log is closed.
 //!
 //! A shutdown closes the log in bounded time. A removed node does not return, so it keeps the log
 //! open for as long as the others need its vote.
 
-use crate::lanes::HAND_OVER_MS;
+use crate::lanes::HOMES_MS;
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{Body, ClusterMail, DefinitionsMail, LanesMail};
 use packhorse_model::ShardId;
@@ -34,7 +34,7 @@ impl HandOver {
             cx.outbox.send_to_all(|| Body::Lanes(LanesMail::Stopping));
             *self = HandOver::AwaitingShards {
                 shards: cx.config.shards,
-                deadline_ms: cx.now.mono_ms() + HAND_OVER_MS,
+                deadline_ms: cx.now.mono_ms() + 2 * HOMES_MS,
             };
         }
     }

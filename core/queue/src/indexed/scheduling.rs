@@ -1,6 +1,7 @@
 //! Starts and runs the timers of entries: delays, back-offs and expiry.
 
 use super::IndexedEntries;
+use crate::backlog::Sparing;
 use crate::entry::{Event, State};
 use crate::input::Turn;
 use crate::list::{List, Place};
@@ -100,7 +101,8 @@ impl IndexedEntries {
     /// been waiting for. A transfer to another node can fail while that node's consumer waits.
     #[inline]
     pub(super) fn may_be_awaited(&self, from: State) -> bool {
-        from == State::Staged || (from == State::Moving && self.base.recent_peer_credit() > 0)
+        from == State::Staged
+            || (from == State::Moving && self.base.awaited_elsewhere(Sparing::FromExpiry) > 0)
     }
 
     /// Starts the timers of an entry that is ready for the first time.
@@ -114,8 +116,7 @@ impl IndexedEntries {
         sequence: Sequence,
         turn: &mut Turn<'_>,
     ) {
-        let peer_credit = u64::from(self.base.peer_credit());
-        let remote_demand = peer_credit.max(self.base.recent_peer_credit());
+        let remote_demand = self.base.awaited_elsewhere(Sparing::FromExpiry);
         let demand = self.consumers.max_demand().saturating_add(remote_demand);
         let is_awaited = self.base.counts().of(State::Available) <= demand
             && self.base.runs_timers()

@@ -13,8 +13,6 @@ use packhorse_model::{BrokerId, Origin, Sequence, SortedSet};
 
 /// Maximum entries that one call skips, which bounds a turn.
 pub(super) const SKIP_BUDGET: u32 = 4096;
-/// Entries that a search for arrivals skips before it jumps to the next one.
-const JUMP_BUDGET: u32 = 64;
 
 /// Returns how many returned entries are remembered for a list with `ready` ready entries. A cursor
 /// that misses more rescans the list. The limit grows with the list, so that rescans cost a
@@ -64,7 +62,6 @@ pub struct LaneCursor {
     out_of_order: Option<Sequence>,
     /// The peer's searches by selector were restarted for this cursor.
     pub(crate) has_restarted_searches: bool,
-    skips_persistent: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -90,15 +87,6 @@ pub enum Backlog {
 }
 
 impl LaneCursor {
-    /// Returns a cursor that finds only non-persistent entries, for a peer that neither selectors
-    /// nor groups restrict.
-    pub fn non_persistent() -> LaneCursor {
-        LaneCursor {
-            skips_persistent: true,
-            ..LaneCursor::default()
-        }
-    }
-
     /// Returns the cursor of a level, which is created if necessary.
     fn level(&mut self, level: u8) -> &mut LevelCursor {
         if let Some(at) = self.levels.iter().position(|cursor| cursor.level == level) {
@@ -161,44 +149,6 @@ impl LaneCursor {
         }
     }
 
-    /// Returns the first ready entry of a level whose origin is `eligible`. Entries that were
-    /// published here have no origin, and are skipped in whole runs.
-    pub(super) fn next_arrival(
-        &mut self,
-        entries: &mut IndexedEntries,
-        level: u8,
-        eligible: &dyn Fn(Option<&Origin>) -> bool,
-    ) -> Result<Place, Backlog> {
-        let cursor = self.level(level);
-        let reader = entries.base.reader();
-        let list = entries.base.list(level);
-        let mut found = Err(Backlog::Searching);
-        let mut wanted_page = None;
-        cursor.catch_up(list);
-
-        for _ in 0..SKIP_BUDGET / JUMP_BUDGET {
-            // Jump to the next entry that has an origin, and search a short way from there.
-            let run = entries.base.origins().iter_from(cursor.from).next();
-            let next_arrival = run.map_or(entries.base.next_sequence(), |run| run.first);
-            cursor.from = cursor.from.max(next_arrival);
-
-            let mut budget = JUMP_BUDGET;
-            let is_eligible = |slot: &Slot| eligible(reader.origin(slot.sequence).as_ref());
-            found = cursor.seek(list, &mut budget, is_eligible, |sequence| {
-                wanted_page = Some(sequence)
-            });
-            if found != Err(Backlog::Searching) {
-                break;
-            }
-        }
-
-        if let Some(sequence) = wanted_page {
-            entries.want_page(level, sequence);
-        }
-        cursor.watch_returns(entries.base.list_mut(level), found.is_ok());
-        found
-    }
-
     /// Returns the level and place of the first eligible entry, or why there is none.
     pub(super) fn next_eligible(
         &mut self,
@@ -206,10 +156,8 @@ impl LaneCursor {
         budget: &mut u32,
         eligible: &mut impl FnMut(Sequence, u64, Option<&Origin>) -> bool,
     ) -> Result<(u8, Place), Backlog> {
-        let skips_persistent = self.skips_persistent;
         let mut accepts = |slot: &Slot, origin: Option<Origin>| {
-            let is_skipped = skips_persistent && slot.packed.persistent();
-            !is_skipped && eligible(slot.sequence, slot.packed.length(), origin.as_ref())
+            eligible(slot.sequence, slot.packed.length(), origin.as_ref())
         };
 
         match entries.top_priority_entry() {

@@ -3,7 +3,7 @@
 use super::Lanes;
 use super::cursor::{Backlog, LaneCursor, SKIP_BUDGET};
 use crate::context::Context;
-use crate::entry::{Event, State};
+use crate::entry::Event;
 use crate::footprint::Lazy;
 use crate::indexed::{IndexedEntries, LOAD_BYTES};
 use crate::input::Effect;
@@ -190,41 +190,11 @@ impl Departures<'_, '_> {
         backlog
     }
 
-    /// Takes ready entries that came over lanes, the newest first. Stops at one that is paged or
-    /// not durable yet.
-    pub fn leave_newest(
-        &mut self,
-        departure: Departure,
-        mut eligible: impl FnMut(Sequence, u64, Option<&Origin>) -> bool,
-    ) -> Vec<Departed> {
-        let origins = self.cx.entries.base.origins().iter_from(0);
-        let mut arrived: Vec<Sequence> = origins.flat_map(|run| run.keys()).collect();
-
-        let mut departed = Vec::new();
-        self.leave_each(departure, &mut departed, |entries, _, _| {
-            while let Some(sequence) = arrived.pop() {
-                let (level, place, state) = entries.find_live(sequence).ok_or(Backlog::Ready)?;
-                if state == State::Staged {
-                    return Err(Backlog::Ready);
-                }
-
-                let length = entries.slot(level, place).packed.length();
-                let origin = entries.base.origin_of(sequence);
-                if state == State::Available && eligible(sequence, length, origin.as_ref()) {
-                    return Ok((level, place));
-                }
-            }
-            Err(Backlog::Empty)
-        });
-        departed
-    }
-
     /// Takes entries that wait for a delay or a back-off, the earliest first. Their heads keep the
     /// due time.
     pub fn leave_delayed(
         &mut self,
         departure: Departure,
-        skips_persistent: bool,
         mut eligible: impl FnMut(Sequence, u64, Option<&Origin>) -> bool,
     ) -> Vec<Departed> {
         let mut departed = Vec::new();
@@ -252,8 +222,7 @@ impl Departures<'_, '_> {
             cursor.sequence += 1;
 
             let origin = self.cx.entries.base.origin_of(sequence);
-            let is_skipped = skips_persistent && packed.persistent();
-            if is_skipped || !eligible(sequence, packed.length(), origin.as_ref()) {
+            if !eligible(sequence, packed.length(), origin.as_ref()) {
                 continue;
             }
             if !packed.resident(self.cx.turn.oldest_resident) {

@@ -14,6 +14,7 @@ use crate::input::Turn;
 use crate::list::Place;
 use crate::relocate::{Cause, Relocations};
 use crate::retention::Actor;
+use alloc::string::String;
 use alloc::vec::Vec;
 use core::ops::Range;
 use packhorse_model::{LaneId, Reason, Sequence};
@@ -32,6 +33,8 @@ pub enum Reclaim<'a> {
     /// The peer refused them, for this reason. They are dead-lettered, or become ready if this is a
     /// dead-letter queue.
     Refused(&'a str),
+    /// The queue's home is full, and dead-letters what it rejects.
+    Overflow,
     /// The content cannot be read, so the entries become `Damaged`.
     Unreadable,
 }
@@ -193,7 +196,10 @@ fn reclaim_entry(
     }
 
     cx.transition(level, place, Event::Reclaim);
-    if matches!(how, Reclaim::Refused(_) | Reclaim::Unreadable) {
+    if matches!(
+        how,
+        Reclaim::Refused(_) | Reclaim::Overflow | Reclaim::Unreadable
+    ) {
         // The entry must be ready before it can be dead-lettered or set aside.
         cx.entries.end_delay(sequence, cx.turn);
     }
@@ -203,6 +209,13 @@ fn reclaim_entry(
             let cause = Cause::DeadLetter {
                 reason: Reason::Refused,
                 detail: detail.into(),
+            };
+            relocations.divert(cx, level, place, cause);
+        }
+        Reclaim::Overflow => {
+            let cause = Cause::DeadLetter {
+                reason: Reason::Overflow,
+                detail: String::new(),
             };
             relocations.divert(cx, level, place, cause);
         }

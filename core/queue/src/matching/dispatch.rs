@@ -4,7 +4,7 @@ use super::cursor::{Position, earlier};
 use super::groups::{Membership, Owner};
 use super::members::Member;
 use super::scan::{Contents, Pause, SCAN_STEPS, Scan, cost, matches};
-use super::searches::{SearchId, text};
+use super::searches::SearchId;
 use super::{Matcher, Matching};
 use crate::consumers::{ConsumerId, Consumers};
 use crate::dispatch::{Dispatcher, Offer};
@@ -12,7 +12,6 @@ use crate::entries::Entries;
 use crate::entry::State;
 use crate::indexed::Preferred;
 use crate::input::Effect;
-use crate::lanes::{RemoteEntries, Verdict};
 use crate::slot::Slot;
 use alloc::vec::Vec;
 use packhorse_model::HeadFlags;
@@ -382,7 +381,6 @@ impl Dispatcher<'_, '_> {
     /// Delivers a consumer's next match, or records what the consumer must wait for.
     fn serve(&mut self, taker: Taker, contents: &mut dyn Contents, steps: &mut u32) -> Served {
         let Taker { id, index, search } = taker;
-        let has_remote_entries = self.cx.entries.consumers().interleaving.is_some();
         let (Some(matcher), mut scan) =
             self.cx
                 .entries
@@ -394,9 +392,6 @@ impl Dispatcher<'_, '_> {
         let exclusions = scan.exclusions;
         let is_allowed = |slot: &Slot| !exclusions.contains(id, slot.packed.level(), slot.sequence);
         match matcher.find(search, Owner::Consumer(id), is_allowed, &mut scan) {
-            Ok(Some(found)) if has_remote_entries && !matcher.is_gated() => {
-                return self.deliver_interleaved(found, taker, contents);
-            }
             Ok(Some(found)) => {
                 let found = match self.preferred_entry(search) {
                     None => found,
@@ -448,67 +443,10 @@ impl Dispatcher<'_, '_> {
         }
 
         let matcher = entries.matching_mut().active();
-        if matcher.gate.is_some() || matcher.searches.get_mut(search).selector.is_some() {
+        if matcher.is_gated() || matcher.searches.get_mut(search).selector.is_some() {
             return None;
         }
         Some(preferred)
-    }
-
-    /// Delivers a matching [remote entry](RemoteEntries) if it is a remote entry's turn, and
-    /// otherwise `first`.
-    #[cold]
-    fn deliver_interleaved(
-        &mut self,
-        first: Found,
-        taker: Taker,
-        contents: &mut dyn Contents,
-    ) -> Served {
-        let Taker { id, search, .. } = taker;
-        let matcher = self.cx.entries.matching_mut().active();
-        let selector = matcher.searches.get_mut(search).selector.clone();
-        let selector = text(selector.as_ref());
-        let level = first.position.level();
-
-        let mut remote_entry = None;
-        RemoteEntries::choose(self.cx.entries, selector, level, &mut |entries, place| {
-            let slot = *entries.slot(level, place);
-            let mut steps = SCAN_STEPS;
-            let (Some(matcher), mut scan) =
-                entries.scan(contents, self.cx.turn.oldest_resident, &mut steps)
-            else {
-                return Verdict::Leave;
-            };
-
-            let found = match matcher.examine(search, &slot, &mut scan) {
-                Ok(Some(found)) => found,
-                Ok(None) => return Verdict::Pass,
-                Err(Pause::Body(_)) => {
-                    entries.load(level, slot.sequence, self.cx.out);
-                    return Verdict::Leave;
-                }
-                Err(_) => return Verdict::Leave,
-            };
-
-            // A remote entry in a group must go to the group's owner, and in the group's order.
-            if let Some(membership) = found.membership {
-                let owner = matcher.groups.owner(membership.group);
-                if owner.is_some_and(|owner| owner != Owner::Consumer(id))
-                    || matcher.holds.may_block(membership.group, found.position)
-                    || RemoteEntries::follows_other_route(entries, slot.sequence)
-                {
-                    return Verdict::Leave;
-                }
-            }
-
-            remote_entry = Some(found);
-            Verdict::Take
-        });
-
-        let served = self.deliver_found(remote_entry.unwrap_or(first), taker);
-        if matches!(served, Served::Delivered) {
-            RemoteEntries::on_delivered(self.cx.entries, selector, remote_entry.is_some());
-        }
-        served
     }
 
     /// Delivers a match. The consumer then owns its group, and moves to the back of the rotation.

@@ -1,16 +1,15 @@
 //! What a node of a cluster may deliver when another node decides the order, or holds earlier
 //! messages.
 //!
-//! A queue that needs one order across the cluster has a *home* node, through which all its
-//! messages pass. A node *lends* messages to another node's consumers, and gets back those that are
-//! not consumed. The route of a lent message names its *lender*.
+//! A queue has a *home* node, through which all its messages pass. The home *lends* messages to
+//! another node's consumers, and gets back those that are not consumed. The route of a lent message names its *lender*.
 
 use super::groups::Owner;
 use crate::entry::State;
 use crate::indexed::IndexedEntries;
 use crate::queue::Queue;
 use alloc::vec::Vec;
-use packhorse_model::{BrokerId, HeadFlags, Origin, QueueKind, Sequence};
+use packhorse_model::{BrokerId, HeadFlags, Origin, Sequence};
 
 /// Which of a queue's own consumers get messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -45,6 +44,8 @@ pub struct Gate {
     pub is_homed: bool,
     /// The home, if that is known.
     pub home: Option<BrokerId>,
+    /// Another node is the home and is not about to move, so it will check the ids of new messages.
+    pub home_checks_ids: bool,
     /// Which consumers get messages.
     pub serving: Serving,
     /// If set, consumers get only the messages that the named node or the home has lent.
@@ -65,14 +66,16 @@ impl Gate {
         }
     }
 
-    /// Returns whether the settings or an exclusive consumer call for a home.
-    pub fn wants_home(queue: &Queue) -> bool {
-        let policy = queue.policy();
-        let needs_total_order = policy.home.is_some()
-            || policy.exclusive
-            || queue.indexed().matching().keeps_last_values()
-            || queue.indexed().exclusive_consumer().is_some();
-        needs_total_order && queue.id().kind() == QueueKind::Queue && !queue.id().is_transient()
+    /// Returns whether a queue has a home or waits for one.
+    pub fn is_homed(queue: &Queue) -> bool {
+        Gate::of(queue).is_some_and(|gate| gate.is_homed)
+    }
+
+    /// Returns whether another node is the home of the queue with these entries.
+    pub fn follows(entries: &IndexedEntries) -> bool {
+        let matcher = entries.matching().matcher.as_ref();
+        let gate = matcher.and_then(|matcher| matcher.gate.as_deref());
+        gate.is_some_and(|gate| gate.home.is_some() && gate.only_from == gate.home)
     }
 
     /// Returns a queue's gate, unless that is the default.
@@ -198,6 +201,14 @@ impl Borrowed<'_> {
             }
             Some(lender)
         })
+    }
+
+    /// Returns how many entries a node has lent.
+    pub fn count(self, lender: BrokerId) -> u64 {
+        let runs = self.0.indexed().base.origins().iter_from(0);
+        runs.filter(|run| Origin::lender(&run.tag) == Some(lender))
+            .map(|run| run.count)
+            .sum()
     }
 
     /// Returns a lender's first entry that no consumer or transaction holds, and whether it is

@@ -2,7 +2,8 @@
 
 use super::LanesMail;
 use crate::mail::Body;
-use packhorse_model::{BrokerId, QueueName};
+use packhorse_catalog::Key;
+use packhorse_model::BrokerId;
 
 /// A queue's home, as the catalog has it.
 #[derive(Clone, Copy, Debug)]
@@ -38,7 +39,8 @@ pub enum HomeChange {
 /// A change of one revision of a home's record.
 #[derive(Debug)]
 pub struct HomeRequest {
-    pub name: QueueName,
+    /// The name of the record.
+    pub name: String,
     pub revision: u64,
     pub change: HomeChange,
 }
@@ -46,16 +48,16 @@ pub struct HomeRequest {
 /// Mail about homes. It goes to the registry unless a variant says otherwise.
 #[derive(Debug)]
 pub enum HomesMail {
-    /// The queue needs a home, and this node applies.
+    /// The queue or subscription with this record needs a home, and this node applies.
     Wanted {
-        name: QueueName,
+        queue: Key,
         generation: u64,
     },
     Change(HomeRequest),
     /// The note that this node is giving up the home is durable.
     ReleaseStored(HomeRequest),
     /// To every shard: the record has changed durably.
-    Changed(QueueName, Option<HomeRecord>),
+    Changed(String, Option<HomeRecord>),
     /// To every shard: whether the log takes commands.
     HasLog(bool),
 }

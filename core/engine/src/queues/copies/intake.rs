@@ -293,15 +293,7 @@ pub(super) fn release(
         }
         if is_stored {
             let length = message.content.length();
-            conclude_routed(
-                publisher,
-                cx,
-                slot,
-                &reservation.verdict,
-                send,
-                length,
-                message.head,
-            );
+            conclude_routed(publisher, cx, slot, reservation, send, length, message.head);
         }
     }
 }
@@ -326,11 +318,12 @@ fn conclude_routed(
     publisher: &mut Publisher<'_>,
     cx: &mut Context,
     slot: Option<usize>,
-    verdict: &CopyVerdict,
+    reservation: &Reservation,
     send: &RoutedSend,
     length: u64,
     mut head: Head,
 ) {
+    let verdict = &reservation.verdict;
     let Some(slot) = slot else {
         // The producer's shard still counts on the answer that the vote has announced.
         if verdict.delays_confirm()
@@ -349,5 +342,6 @@ fn conclude_routed(
         queue.entries().apply_durability(&mut head);
         KnownIds::from(queue).remember(id, head.persistent(), cx.broker_ms());
     }
-    delay_confirm(publisher, cx, slot, verdict, send, length);
+    let sequence = reservation.entry.as_ref().map_or(0, |entry| entry.sequence);
+    delay_confirm(publisher, cx, slot, sequence, verdict, send, length);
 }

@@ -9,7 +9,7 @@ use crate::publish::{SharedBody, TopicCopy};
 use crate::queues::copies::{enqueue_copy, remember_identity};
 use packhorse_content::{Location, MessageFields, topic_annotation};
 use packhorse_lane::wire::SubscriberSet;
-use packhorse_model::{EntryKey, Head, Overlay, QueueKind, Sequence};
+use packhorse_model::{EntryKey, Head, Overlay, QueueId, QueueKind, Sequence};
 use packhorse_queue::Queue;
 use std::cell::LazyCell;
 
@@ -29,6 +29,10 @@ pub(super) struct Publication<'a> {
 }
 
 impl Source {
+    pub(in crate::queues) fn target_ids(&self) -> impl Iterator<Item = QueueId> {
+        self.targets.keys().copied()
+    }
+
     pub(super) fn has_selectors(&self) -> bool {
         self.targets
             .values()

@@ -1,11 +1,11 @@
-//! Tells operators which queues wait for an unreachable home, former home, lender or borrower.
+//! Tells operators which queues wait for an unreachable home, former home or borrower.
 
 use super::Role;
 use super::in_transit::Targets;
 use crate::lanes::{Lanes, node_name};
 use packhorse_engine::command::Alarm;
 use packhorse_engine::context::Context;
-use packhorse_engine::queues::{QueueSet, needs_home};
+use packhorse_engine::queues::QueueSet;
 use packhorse_model::{BrokerId, QueueName, SortedMap};
 
 const HOME: &str = "home-unreachable";
@@ -36,18 +36,19 @@ impl Lanes {
                     *count += 1;
                 }
             };
+            let is_used = queue.ready() > 0 || queue_lanes.activity.demand.consumers > 0;
             match ordering.role {
                 Role::Follower { home, .. } => add(HOME, Some(home)),
-                Role::NoHome if needs_home(cx, queue, queues.is_exclusive(*id)) => add(HOME, None),
+                Role::NoHome
+                    if ordering.was_homed && is_used && !self.shared.homes.can_change(cx) =>
+                {
+                    add(HOME, None)
+                }
+                Role::NoHome => {}
                 _ if ordering.awaits_log(cx) && !self.shared.homes.can_change(cx) => {
                     add(HOME, None)
                 }
                 _ if queue.ready() == 0 => {}
-                Role::NoHome => {
-                    for node in ordering.loans.open().chain(ordering.borrowings.lenders()) {
-                        add(LOAN, Some(node));
-                    }
-                }
                 Role::Home(_) | Role::Yielded => {
                     for node in ordering.loans.open() {
                         add(LOAN, Some(node));
@@ -91,7 +92,7 @@ fn alarm(
         Some(node) => {
             format!("their order depends on node \"{node}\", which is not connected")
         }
-        None => "choosing their home needs a node that is unreachable or not upgraded".into(),
+        None => "choosing their home needs a node that is unreachable".into(),
     };
 
     let advice = "reconnect it, or run `packhorse cluster abandon-peer` if it is lost";

@@ -26,7 +26,7 @@ struct Borrowing {
     /// The waiting messages are being sent back to the lender.
     is_returning: bool,
     /// The lender has no claim to its messages any more: it is handing the queue over to this node,
-    /// it is gone, or another node is the home.
+    /// or another node is the home.
     is_unclaimed: bool,
     last_check: Option<ProgressCheck>,
 }
@@ -67,22 +67,9 @@ impl Borrowing {
     /// Starts or ends the return of messages to `lender`. They return if no consumer is here, the
     /// lender recalls them, this node leaves, or they have waited too long while the lender has
     /// other consumers.
-    fn update_return(
-        &mut self,
-        visit: &mut Visit<'_, '_>,
-        lender: BrokerId,
-        home: Option<BrokerId>,
-    ) {
-        // A lender gets nothing back if another node is the home. Without a home, the same holds if
-        // it has left the cluster or deleted the queue.
-        let lacks_queue = visit
-            .node(lender)
-            .is_some_and(|to| !to.remote_exists && to.remote.refusal.is_some());
-        let has_lost_claim = match home {
-            Some(home) => home != lender,
-            None => visit.has_left(lender) || lacks_queue,
-        };
-        if has_lost_claim {
+    fn update_return(&mut self, visit: &mut Visit<'_, '_>, lender: BrokerId, home: BrokerId) {
+        // A lender gets nothing back if another node is the home.
+        if home != lender {
             self.is_returning = false;
             self.is_unclaimed = true;
             return;
@@ -90,7 +77,7 @@ impl Borrowing {
 
         if let Some(pairing) = visit.node(lender)
             && let Some(report) = pairing.latest_report()
-            && (report.is_home || home.is_none())
+            && report.is_home
         {
             let demand = &visit.queue_lanes.activity.demand;
             let is_unattended = demand.consumers == 0
@@ -175,24 +162,10 @@ impl Borrowings {
     /// Sends borrowed messages back if local consumers do not take them or their lender recalls
     /// them.
     ///
-    /// If the queue has a `home`, only that node gets messages back. Those of other lenders go to
-    /// the home as new messages.
-    pub(super) fn return_messages(&mut self, visit: &mut Visit<'_, '_>, home: Option<BrokerId>) {
+    /// Only the `home` gets messages back. Those of other lenders go to it as new messages.
+    pub(super) fn return_messages(&mut self, visit: &mut Visit<'_, '_>, home: BrokerId) {
         for (&lender, borrowing) in self.0.iter_mut() {
             borrowing.update_return(visit, lender, home);
-        }
-
-        // Messages that may have to return must not travel on to a third node.
-        let may_return = |borrowing: &Borrowing| borrowing.is_returning || !borrowing.is_unclaimed;
-        if home.is_none() && self.0.values().any(may_return) {
-            let former = self
-                .0
-                .iter()
-                .find(|(_, borrowing)| !may_return(borrowing))
-                .map(|(node, _)| *node);
-            for pairing in visit.nodes_mut() {
-                pairing.restrictions.send_policy.scope = Scope::NotBorrowed(former);
-            }
         }
 
         for (&lender, _) in self
@@ -204,6 +177,7 @@ impl Borrowings {
             for restrictions in visit.restrictions_for(lender) {
                 restrictions.flow = Flow::Pushed;
                 restrictions.report.returns = true;
+                restrictions.report.sends_accepted = false;
                 restrictions.report.takes_over = false;
                 restrictions.send_policy = SendPolicy {
                     scope: Scope::LentBy(lender),

@@ -1,16 +1,17 @@
 //! The decisions of a queue's home: which node has the exclusive consumer, and when another node
 //! becomes the home.
 
-use super::Visit;
 use super::borrowing::{Borrowings, INHERITED_STALE_MS};
+use super::gathering::{Gathering, is_silent};
 use super::in_transit::Targets;
 use super::loans::Loans;
 use super::tenure::{has_duplicate_ids, is_empty};
+use super::{IDLE_MS, Visit, duplicate_ids};
 use crate::lanes::pairing::Pairing;
-use crate::lanes::restrictions::{Flow, Intake, Lending, Scope};
+use crate::lanes::restrictions::{Flow, Intake, Scope};
 use packhorse_engine::mail::Service;
 use packhorse_lane::wire::OrderReport;
-use packhorse_model::{BrokerId, Sequence};
+use packhorse_model::{BrokerId, OnFull, Sequence};
 use packhorse_queue::entry::State;
 use packhorse_queue::{Borrowed, Queue, Serving};
 use std::cmp::Reverse;
@@ -51,6 +52,9 @@ pub(super) struct Home {
     release_ms: Option<u64>,
     /// It is not clear yet which consumers get the next messages.
     is_rearranging: bool,
+    /// The next sequence number of the queue while it has been empty, and since when that is so.
+    idle: Option<(Sequence, u64)>,
+    pub(super) gathering: Gathering,
 }
 
 /// A move of the home to another node that is in progress.
@@ -60,6 +64,8 @@ struct Handover {
     /// Messages with a lower sequence number move during the handover. The others reach the
     /// successor afterwards, as new messages.
     below: Sequence,
+    /// The home moves only because it is idle, and the successor has clients.
+    follows_clients: bool,
 }
 
 /// Who is the home after this node.
@@ -100,7 +106,7 @@ impl Home {
     pub(super) fn serve(
         &mut self,
         visit: &mut Visit<'_, '_>,
-        loans: &Loans,
+        loans: &mut Loans,
         borrowings: &mut Borrowings,
         own: OrderReport,
     ) -> Option<Successor> {
@@ -108,6 +114,9 @@ impl Home {
         self.elect_exclusive_node(visit, loans, own);
         self.choose_successor(visit, loans, own);
         self.direct_messages(visit, loans);
+        if self.handover.is_none() {
+            self.is_rearranging |= self.gathering.update(visit, loans);
+        }
 
         if self.holder != former_holder {
             self.is_rearranging = true;
@@ -125,9 +134,14 @@ impl Home {
             }
         }
 
-        if let Some(Handover { successor, below }) = self.handover {
+        if let Some(Handover {
+            successor, below, ..
+        }) = self.handover
+        {
             let is_complete = self.hand_over(visit, loans, successor, below);
             is_complete.then_some(Successor::Node(successor))
+        } else if visit.env.is_gathering() {
+            None
         } else if self.is_unneeded(visit, loans, own) || self.ends_with_node(visit, loans) {
             Some(Successor::Nobody)
         } else {
@@ -292,6 +306,11 @@ impl Home {
                 .queue()
                 .is_some_and(|queue| !queue.entries().dead_letters());
 
+        // A queue that rejects refuses only the messages whose producers can be told.
+        let on_full = visit.env.queue().map(|queue| queue.capacity().on_full());
+        let rejects = on_full == Some(OnFull::Reject);
+        let drops = on_full == Some(OnFull::DropOldest);
+
         for pairing in visit.nodes_mut() {
             let node = pairing.session.peer();
             let heard = pairing.latest_report();
@@ -305,7 +324,9 @@ impl Home {
                 Some(_) => Flow::Direct,
                 None => Flow::Usual,
             };
-            restrictions.send_policy.lending = Lending::Everything;
+            restrictions.send_policy.lends = true;
+            restrictions.admits_all =
+                rejects || (!drops && heard.is_some_and(|report| report.sends_accepted));
             if deduplicates && heard.is_some_and(|report| !report.may_repeat) {
                 restrictions.intake = Intake::Deduplicated;
             }
@@ -318,9 +339,14 @@ impl Home {
     }
 
     /// Starts, continues or cancels a handover. The home moves if this node drains, if it shuts
-    /// down and [`moves_at_shutdown`] holds, or if the queue's settings name another node.
+    /// down and [`moves_at_shutdown`] holds, if the queue's settings name another node, or if it is idle
+    /// and its clients are elsewhere.
     fn choose_successor(&mut self, visit: &mut Visit<'_, '_>, loans: &Loans, own: OrderReport) {
-        if !visit.env.shared.homes.can_change(visit.env.cx) || self.ends_with_node(visit, loans) {
+        let is_idle = self.is_idle(visit, loans);
+        if !visit.env.shared.homes.can_change(visit.env.cx)
+            || visit.env.is_gathering()
+            || self.ends_with_node(visit, loans)
+        {
             self.handover = None;
             return;
         }
@@ -329,6 +355,12 @@ impl Home {
             && (self.handover.is_some() || moves_at_shutdown(visit));
         let must_move = visit.env.shared.draining || is_stopping;
 
+        let near_clients = if is_idle && !must_move {
+            self.node_with_clients(visit)
+        } else {
+            None
+        };
+
         // A setting does not take the queue from an exclusive consumer.
         let may_move_to =
             |node| !own.is_preferred && self.holder.is_none_or(|holder| holder == node);
@@ -336,7 +368,10 @@ impl Home {
             to.remote.refusal.is_none()
                 && to.is_same_generation()
                 && to.latest_report().is_some_and(|report| {
-                    must_move || (report.is_preferred && may_move_to(to.session.peer()))
+                    let node = to.session.peer();
+                    must_move
+                        || near_clients == Some(node)
+                        || (report.is_preferred && may_move_to(node))
                 })
         };
         // Prefer the node that is already chosen. Then come, in this order, the one with the
@@ -369,13 +404,23 @@ impl Home {
                 .queue()
                 .map(|queue| queue.entries().next_sequence()),
         };
+        let before = self.handover.map(|handover| handover.successor);
         self.handover = match (best, below) {
             (Some(to), Some(below)) if can_finish => Some(Handover {
                 successor: to.session.peer(),
                 below,
+                follows_clients: near_clients == Some(to.session.peer()),
             }),
             _ => None,
         };
+
+        // The successor has the ids when it agrees, and so recognizes a resend that it takes after that.
+        if let Some(handover) = self.handover
+            && handover.follows_clients
+            && before != Some(handover.successor)
+        {
+            duplicate_ids::try_export(visit, handover.successor);
+        }
 
         if let Some(handover) = self.handover
             && !must_move
@@ -385,6 +430,51 @@ impl Home {
         } else {
             self.attempted_ms = None;
         }
+    }
+
+    /// Returns whether the queue has had no message for [`IDLE_MS`]. That matters only to a home
+    /// without consumers, whose place no setting or owner decides.
+    fn is_idle(&mut self, visit: &mut Visit<'_, '_>, loans: &Loans) -> bool {
+        let Some(queue) = visit.env.queue() else {
+            return false;
+        };
+        let next_sequence = queue.entries().next_sequence();
+        let is_empty = is_empty(queue) && loans.open().next().is_none();
+        self.idle
+            .take_if(|(sequence, _)| !is_empty || *sequence != next_sequence);
+        if !is_empty {
+            return false;
+        }
+
+        let (_, since_ms) = *self.idle.get_or_insert((next_sequence, visit.env.now_ms()));
+        let has_own_consumers = visit.queue_lanes.activity.demand.consumers > 0
+            || visit.queue_lanes.activity.demand.stopped;
+        !has_own_consumers
+            && visit.named_home().is_none()
+            && !visit.env.queues.is_exclusive(visit.env.id)
+            && visit.nodes().any(has_clients)
+            && visit.env.has_reached(since_ms + IDLE_MS)
+    }
+
+    /// Returns the node that an idle home moves to: one with consumers, or else one with a message.
+    fn node_with_clients(&self, visit: &mut Visit<'_, '_>) -> Option<BrokerId> {
+        // A message that waits on the successor would miss the check of its id.
+        let has_ids = has_duplicate_ids(visit.env);
+        let is_fit = |to: &&Pairing| {
+            has_clients(to)
+                && (!has_ids || to.remote.supply == 0)
+                && !is_silent(visit.env.cx, to.session.peer())
+                && self.holder.is_none_or(|holder| holder == to.session.peer())
+        };
+        let rank = |to: &&Pairing| {
+            let node = to.session.peer();
+            let is_chosen = self
+                .handover
+                .is_some_and(|handover| handover.successor == node);
+            (to.has_demand(), is_chosen, Reverse(node))
+        };
+        let best = visit.nodes().filter(is_fit).max_by_key(rank);
+        best.map(|to| to.session.peer())
     }
 
     /// Cancels a blocked handover except at the start of each period, so that a consumer that never
@@ -481,8 +571,11 @@ impl Home {
     }
 }
 
-/// Returns whether the queue is empty, is short and has consumers on another node, or would lose
-/// non-persistent messages.
+fn has_clients(node: &Pairing) -> bool {
+    node.remote.refusal.is_none() && (node.has_demand() || node.remote.supply > 0)
+}
+
+/// Returns whether the queue is empty, or is short and has consumers on another node.
 fn moves_at_shutdown(visit: &Visit<'_, '_>) -> bool {
     let Some(queue) = visit.env.queue() else {
         return false;
@@ -490,8 +583,7 @@ fn moves_at_shutdown(visit: &Visit<'_, '_>) -> bool {
 
     let (messages, bytes) = queue.capacity().occupancy();
     let is_short = messages <= SHUTDOWN_MESSAGES && bytes <= SHUTDOWN_BYTES;
-    let is_worth_moving =
-        (is_short && visit.nodes().any(Pairing::has_demand)) || visit.env.hands_over_messages();
+    let is_worth_moving = is_short && visit.nodes().any(Pairing::has_demand);
     is_empty(queue) || (is_worth_moving && !queue.in_doubt())
 }
 

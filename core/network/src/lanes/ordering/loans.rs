@@ -24,6 +24,8 @@ struct Loan {
     /// The loan has been open since before the broker started, so it is unknown which groups the
     /// borrower has.
     is_recovered: bool,
+    /// Other consumers have competed with the borrower's since the loan was opened.
+    is_shared: bool,
 }
 
 impl Lanes {
@@ -36,6 +38,7 @@ impl Lanes {
                 is_open: true,
                 is_exclusive: meta.value.as_deref() == Some(&[1]),
                 is_recovered: true,
+                is_shared: false,
             };
             let queue_lanes = self.by_queue.entry(queue).or_default();
             let Loans(loans) = &mut queue_lanes.ordering.get_or_insert_default().loans;
@@ -55,12 +58,14 @@ impl Loans {
         is_exclusive: bool,
     ) {
         let is_recovered = self.0.get(&node).is_some_and(|loan| loan.is_recovered);
+        let is_shared = self.is_shared(node);
         let before = self.0.insert(
             node,
             Loan {
                 is_open: true,
                 is_exclusive,
                 is_recovered,
+                is_shared,
             },
         );
 
@@ -77,6 +82,25 @@ impl Loans {
     /// Returns whether a node may have lent messages, or `None` if it has no loan.
     pub(in crate::lanes) fn is_open(&self, node: BrokerId) -> Option<bool> {
         self.0.get(&node).map(|loan| loan.is_open)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns whether the messages lent to a node have no single order with the others anyway.
+    pub(super) fn is_shared(&self, node: BrokerId) -> bool {
+        self.0.get(&node).is_some_and(|loan| loan.is_shared)
+    }
+
+    /// Marks the open loans whose consumers are not the only ones. `served` are the nodes that have any.
+    pub(super) fn note_sharing(&mut self, visit: &Visit<'_, '_>, served: &[BrokerId]) {
+        let has_several = self.open().count() > 1;
+        for (node, loan) in self.0.iter_mut().filter(|(_, loan)| loan.is_open) {
+            loan.is_shared |= has_several
+                || served.iter().any(|other| other != node)
+                || visit.latest_report(*node).has_rivals;
+        }
     }
 
     /// Returns the nodes that may hold lent messages.
@@ -116,6 +140,7 @@ impl Loans {
             }
             if !loan.is_open {
                 loan.is_recovered = false;
+                loan.is_shared = false;
             }
 
             // Delete a loan that is no longer needed, and free the node's message groups.
@@ -165,10 +190,8 @@ impl Loans {
             let is_open = self.is_open(node) == Some(true);
 
             // A group that has lost its consumer on the borrower can be reassigned only when the
-            // borrower holds no messages. So they are recalled, and no more are sent. The node that
-            // a shutdown pushes to gets the groups whatever its consumers are.
+            // borrower holds no messages. So they are recalled, and no more are sent.
             let has_orphans = is_open
-                && !pairing.keeps_persistent
                 && queue.is_some_and(|queue| queue.indexed().orphaned_groups_ms(node).is_some());
             pairing.restrictions.report.recalls |= has_orphans;
             if returns {

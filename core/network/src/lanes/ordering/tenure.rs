@@ -13,7 +13,7 @@
 //! A node that gets a message advertises it, and receives credit when the home is fixed again.
 //! Confirms for the home's own producers wait for that too.
 
-use super::{Visit, has_entries};
+use super::{IDLE_MS, Visit, has_entries};
 use crate::lanes::Env;
 use crate::lanes::pairing::Pairing;
 use crate::lanes::restrictions::Intake;
@@ -24,8 +24,6 @@ use packhorse_engine::mail::{
 use packhorse_model::Sequence;
 use packhorse_queue::Queue;
 
-/// How long a home must be empty before it is leased. It limits a queue's writes to the log.
-const EMPTY_MS: u64 = 500;
 /// How often an empty home checks whether its duplicate ids have expired.
 const DUPLICATE_IDS_CHECK_MS: u64 = 60_000;
 
@@ -69,9 +67,11 @@ impl Tenure {
 
     /// Asks for a change of the record, once this turn's writes are durable.
     pub(super) fn request(&mut self, env: &mut Env<'_>, change: HomeChange) {
-        let Some(queue) = env.queue() else { return };
+        let Some(queue) = env.record_key() else {
+            return;
+        };
         let request = HomeRequest {
-            name: queue.name().clone(),
+            name: queue.home().name,
             revision: self.revision,
             change,
         };
@@ -92,7 +92,9 @@ impl Tenure {
         let is_idle = !is_in_use
             && is_empty(queue)
             && visit.nodes().all(|from| from.remote.supply == 0)
-            && log_survives_this_node(visit.env.cx);
+            && log_survives_this_node(visit.env.cx)
+            // Such a queue ends with its node.
+            && !visit.env.queues.is_exclusive(visit.env.id);
         self.empty
             .take_if(|period| !is_idle || period.next_sequence != next_sequence);
 
@@ -116,7 +118,7 @@ impl Tenure {
         let env = &mut *visit.env;
         let period = self.empty.get_or_insert(EmptyPeriod {
             next_sequence,
-            lease_at_ms: env.now_ms() + EMPTY_MS,
+            lease_at_ms: env.now_ms() + IDLE_MS,
             is_settling: false,
         });
         if !env.has_reached(period.lease_at_ms)

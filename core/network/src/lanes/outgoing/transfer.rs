@@ -1,15 +1,16 @@
 //! Takes messages from the queue and encodes them. A large message is streamed, and the lane waits
 //! for its confirm.
 
-use super::{Outgoing, UnconfirmedBatch};
+use super::{Outgoing, Refusable, UnconfirmedBatch};
 use crate::lanes::restrictions::Scope;
 use crate::lanes::selection::{Local, Rules};
 use crate::lanes::transit::relative;
+use crate::lanes::unconfirmed::Unconfirmed;
 use crate::lanes::{Env, INLINE_BYTES, STREAM_WINDOW_BYTES, oversize};
 use bytes::Bytes;
 use packhorse_lane::wire::{ToTarget, Transfer, Wire};
 use packhorse_lane::{Phase, Route};
-use packhorse_model::{Content, LargeId, Origin, Sequence};
+use packhorse_model::{Content, Identity, LargeId, Origin, Sequence};
 use packhorse_queue::{Departed, Departure, LaneCursor, Reclaim};
 
 /// Limits of one batch, so that lanes take turns.
@@ -49,6 +50,7 @@ impl Outgoing {
         &mut self,
         env: &mut Env<'_>,
         rules: &Rules,
+        unconfirmed: &Unconfirmed,
         count: u64,
         cursor: &mut LaneCursor,
         mut filter: impl FnMut(Sequence, u64, Option<&Origin>) -> bool,
@@ -84,9 +86,6 @@ impl Outgoing {
         let batch = env
             .queues
             .lend_with_contents(env.cx, env.id, |queue, contents, turn, out| {
-                if rules.send_policy.is_unconsumed() {
-                    return queue.departures(turn, out).leave_newest(departure, filter);
-                }
                 let batch = queue.departures(turn, out).leave_matching(
                     departure,
                     cursor,
@@ -94,11 +93,7 @@ impl Outgoing {
                     contents,
                 );
                 if batch.is_empty() && rules.takes_delayed {
-                    queue.departures(turn, out).leave_delayed(
-                        departure,
-                        rules.keeps_persistent,
-                        filter,
-                    )
+                    queue.departures(turn, out).leave_delayed(departure, filter)
                 } else {
                     batch
                 }
@@ -124,39 +119,40 @@ impl Outgoing {
         outlet.in_flight_bytes += bytes;
         outlet.has_transfers = true;
 
-        self.record_batch(env, rules, count, bytes);
-        self.send_batch(env, rules, batch);
+        self.record_batch(env, count, bytes);
+        self.send_batch(env, rules, unconfirmed, batch);
         count
     }
 
     /// Records that `count` messages with a total of `bytes` now wait for the target's confirm.
     #[inline]
-    fn record_batch(&mut self, env: &Env<'_>, rules: &Rules, count: u64, bytes: u64) {
+    fn record_batch(&mut self, env: &Env<'_>, count: u64, bytes: u64) {
         if self.moving() == 0 {
             self.waiting_since_ms = env.now_ms();
         }
         let end = self.source.leave(count).end;
         self.unconfirmed.push_back(UnconfirmedBatch { end, bytes });
         self.in_flight_bytes += bytes;
-        if rules.send_policy.is_unconsumed() {
-            self.unconsumed_end = self.source.next_number();
-        }
     }
 
     /// Encodes the messages of a batch, and takes back those that the peer cannot accept. Stops
     /// after a message that must be streamed.
-    fn send_batch(&mut self, env: &mut Env<'_>, rules: &Rules, batch: Vec<Departed>) {
+    fn send_batch(
+        &mut self,
+        env: &mut Env<'_>,
+        rules: &Rules,
+        unconfirmed: &Unconfirmed,
+        batch: Vec<Departed>,
+    ) {
         // Consecutive messages usually have the same route, so it is extended only when it changes.
         let mut route_before = None;
         let mut route = Vec::new();
-        let mut was_lent = false;
+        let lends = rules.send_policy.lends;
         for mut message in batch {
-            let lends = rules.send_policy.lends(&message.head);
             let before = message.origin.as_ref().map(|origin| &origin.route);
-            if route.is_empty() || route_before.as_ref() != before || lends != was_lent {
+            if route.is_empty() || route_before.as_ref() != before {
                 route_before = before.cloned();
                 route = self.extend_route(env, rules, before, lends);
-                was_lent = lends;
             }
             if lends {
                 message.origin = None;
@@ -173,7 +169,7 @@ impl Outgoing {
                 );
                 self.skip(env, message.number, &why);
             } else {
-                self.send_message(env, rules, message, &route);
+                self.send_message(env, rules, unconfirmed, message, &route);
             }
 
             if self.download.is_some() {
@@ -207,11 +203,6 @@ impl Outgoing {
         {
             route.forget_other_nodes(rules.own);
         }
-        // Remove this node from an unconsumed message's route. Otherwise the return delay would
-        // keep it from coming here again, and later messages would overtake it.
-        if rules.send_policy.is_unconsumed() {
-            route.forget_other_nodes(rules.peer);
-        }
         if rules.local == Local::Finished {
             route.forgive_transfers();
         }
@@ -239,7 +230,14 @@ impl Outgoing {
 
     /// Sends a message's `Transfer` frame. A small body is part of the frame. For a large one, this
     /// prepares the download that streams it.
-    fn send_message(&mut self, env: &mut Env<'_>, rules: &Rules, message: Departed, route: &[u8]) {
+    fn send_message(
+        &mut self,
+        env: &mut Env<'_>,
+        rules: &Rules,
+        unconfirmed: &Unconfirmed,
+        message: Departed,
+        route: &[u8],
+    ) {
         const CACHED: &str = "the body of a leaving message stays cached for the turn";
         let Departed {
             number,
@@ -290,11 +288,35 @@ impl Outgoing {
         };
         // The target uses the stamp to deduct the time in transit from the time to live.
         let stamp_ms = (transfer.head.ttl_ms != 0).then(|| env.now_ms());
-        env.shared.outlets.send_stamped(
-            self.session,
-            &self.frame(ToTarget::Transfer(transfer)),
-            stamp_ms,
-        );
+        let send = match rules.send_policy.scope {
+            Scope::NotLentBy(_) => unconfirmed.send_of(message.sequence),
+            _ => None,
+        };
+        let body = match send {
+            None => ToTarget::Transfer(transfer),
+            Some(send) => {
+                let is_refusable = send.sender.is_some();
+                if is_refusable {
+                    self.refusable.push_back(Refusable {
+                        number,
+                        sequence: send.sequence,
+                        length,
+                    });
+                }
+                let id = match send.identity {
+                    Some(Identity::Id(id)) => Some(id.0),
+                    Some(Identity::Number(_)) | None => None,
+                };
+                ToTarget::Send {
+                    id,
+                    is_refusable,
+                    transfer,
+                }
+            }
+        };
+        env.shared
+            .outlets
+            .send_stamped(self.session, &self.frame(body), stamp_ms);
 
         self.meter.totals.sent_total += 1;
         self.download = stream_source.map(|from| {
@@ -390,9 +412,8 @@ impl Outgoing {
     pub(super) fn release_in_flight(&mut self, env: &mut Env<'_>) {
         let is_active = self.source.phase() == Phase::Active;
         let moving = self.source.moving();
-        if moving.is_empty() {
-            self.unconsumed_end = 0;
-        }
+        let is_over = |sent: &mut Refusable| !is_active || sent.number < moving.start;
+        while self.refusable.pop_front_if(is_over).is_some() {}
 
         let has_ended = |batch: &mut UnconfirmedBatch| !is_active || batch.end <= moving.start;
         while let Some(UnconfirmedBatch { bytes, .. }) = self.unconfirmed.pop_front_if(has_ended) {

@@ -1,0 +1,211 @@
+//! Takes back the lent messages that no consumer holds, before anybody could see the queue without them.
+//!
+//! A consumer that leaves one node and attaches at another is faster than the messages that it left
+//! behind. So the home serves a node with new consumers, a poll or a command only after a *recall*:
+//!
+//! 1. The home sends each borrower a new number, and lends it nothing more.
+//! 2. The borrower begins to return its messages, and echoes the number.
+//! 3. It reports that it has stopped returning, once the home has stored them all.
+
+use super::Visit;
+use super::loans::Loans;
+use crate::lanes::pairing::Pairing;
+use crate::lanes::restrictions::Flow;
+use packhorse_engine::context::Context;
+use packhorse_model::BrokerId;
+use packhorse_queue::Serving;
+
+/// How long a command waits for the messages that other nodes are taking from producers.
+const ARRIVALS_MS: u64 = 1_000;
+
+/// How far a queue's messages have been gathered for a command.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Gathered {
+    /// This node has all messages that no consumer holds.
+    Done,
+    /// Some may be on their way.
+    #[default]
+    Pending,
+    /// This node may have some, and is unreachable.
+    Missing(BrokerId),
+    /// This node is not the queue's home.
+    NotHome,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Gathering {
+    /// The nodes whose consumers get messages, which may include this one.
+    served: Vec<BrokerId>,
+    /// The nodes that are served when the present recall ends.
+    waiting: Vec<BrokerId>,
+    /// The number of the latest recall.
+    recall: u64,
+    /// A command has begun since the last visit.
+    has_new_command: bool,
+    command: Option<Command>,
+}
+
+#[derive(Debug)]
+struct Command {
+    began_ms: u64,
+    state: Gathered,
+}
+
+impl Gathering {
+    pub(super) fn begin_command(&mut self) {
+        self.has_new_command = true;
+    }
+
+    pub(super) fn state_of_command(&self) -> Gathered {
+        match &self.command {
+            Some(command) if !self.has_new_command => command.state,
+            _ => Gathered::Pending,
+        }
+    }
+
+    /// Keeps messages from the consumers that wait for a recall, and returns whether there are any.
+    pub(super) fn update(&mut self, visit: &mut Visit<'_, '_>, loans: &mut Loans) -> bool {
+        let own = visit.env.broker();
+        self.admit_takers(visit);
+        self.follow_commands(visit);
+
+        if !self.waiting.is_empty() || self.command.is_some() {
+            self.recall(visit, loans);
+        }
+        loans.note_sharing(visit, &self.served);
+
+        // A dispatch precedes the visit, so the gate must be closed before a consumer attaches.
+        let may_have_lent = !loans.is_empty() && !self.served.contains(&own);
+        if may_have_lent && visit.gate.serving == Serving::All {
+            visit.gate.serving = Serving::Paused;
+        }
+        for pairing in visit.nodes_mut() {
+            let is_waiting = self.waiting.contains(&pairing.session.peer());
+            if (is_waiting || self.command.is_some()) && pairing.restrictions.flow != Flow::Bypassed
+            {
+                pairing.restrictions.flow = Flow::Withheld;
+            }
+        }
+        !self.waiting.is_empty() || self.command.is_some()
+    }
+
+    /// Forgets the nodes whose consumers have left, and begins a recall for those that have new ones or
+    /// have polled.
+    fn admit_takers(&mut self, visit: &mut Visit<'_, '_>) {
+        let own = visit.env.broker();
+        let demand = visit.queue_lanes.activity.demand;
+        let is_between_polls = demand.credit == 0 && visit.queue_lanes.is_polled(visit.env);
+        let takes = |node: &BrokerId| match visit.node(*node) {
+            Some(to) => to.has_demand(),
+            None => *node == own && demand.consumers > 0 && !is_between_polls,
+        };
+        self.served.retain(takes);
+        self.waiting.retain(takes);
+
+        if takes(&own) && !self.served.contains(&own) {
+            self.add_waiting(own);
+        }
+        for pairing in visit.nodes_mut() {
+            let node = pairing.session.peer();
+            let has_polled = std::mem::take(&mut pairing.has_asked);
+            if pairing.has_demand() && (has_polled || !self.served.contains(&node)) {
+                self.served.retain(|other| *other != node);
+                self.add_waiting(node);
+            }
+        }
+    }
+
+    fn add_waiting(&mut self, node: BrokerId) {
+        if !self.waiting.contains(&node) {
+            self.waiting.push(node);
+            self.recall += 1;
+        }
+    }
+
+    fn follow_commands(&mut self, visit: &mut Visit<'_, '_>) {
+        if std::mem::take(&mut self.has_new_command) {
+            self.recall += 1;
+            self.command = Some(Command {
+                began_ms: visit.env.now_ms(),
+                state: Gathered::Pending,
+            });
+            visit.nodes_mut().for_each(Pairing::ask);
+        }
+        if self.command.is_some() && !visit.env.is_gathering() {
+            self.command = None;
+        }
+    }
+
+    /// Asks the borrowers that have not finished the present recall, and serves the waiting nodes once all
+    /// have.
+    fn recall(&mut self, visit: &mut Visit<'_, '_>, loans: &Loans) {
+        let mut state = Gathered::Done;
+        let mut may_serve = true;
+        for node in loans.open() {
+            // A node's own consumers get the messages that it has borrowed first anyway.
+            if self.command.is_none() && self.waiting == [node] {
+                continue;
+            }
+
+            let report = visit.latest_report(node);
+            let has_finished = report.recalled == self.recall && !report.returns;
+            if has_finished && self.command.is_none() {
+                continue;
+            }
+            for restrictions in visit.restrictions_for(node) {
+                restrictions.report.recalls = true;
+                restrictions.report.recall = self.recall;
+                if restrictions.flow != Flow::Bypassed {
+                    restrictions.flow = Flow::Withheld;
+                }
+            }
+
+            if has_finished {
+                continue;
+            }
+            if visit.node(node).is_none() || is_silent(visit.env.cx, node) {
+                // Only a sole consumer could tell that later messages overtake those on that node.
+                state = Gathered::Missing(node);
+                may_serve &= loans.is_shared(node);
+            } else {
+                may_serve = false;
+                if state == Gathered::Done {
+                    state = Gathered::Pending;
+                }
+            }
+        }
+
+        if may_serve {
+            self.served.append(&mut self.waiting);
+        }
+        if let Some(command) = &mut self.command
+            && command.state != Gathered::Done
+        {
+            let awaits_arrivals = state == Gathered::Done
+                && expects_arrivals(visit)
+                && !visit.env.has_reached(command.began_ms + ARRIVALS_MS);
+            command.state = if awaits_arrivals {
+                Gathered::Pending
+            } else {
+                state
+            };
+        }
+    }
+}
+
+/// Returns whether other nodes may have messages that the queue has room for.
+fn expects_arrivals(visit: &Visit<'_, '_>) -> bool {
+    let Some(queue) = visit.env.queue() else {
+        return false;
+    };
+    let may_send = |from: &Pairing| {
+        !is_silent(visit.env.cx, from.session.peer())
+            && (!from.has_answered() || from.remote.supply > 0)
+    };
+    queue.entries().has_unflushed() || (queue.share(1, 1).is_some() && visit.nodes().any(may_send))
+}
+
+pub(super) fn is_silent(cx: &Context, node: BrokerId) -> bool {
+    let member = cx.members.others.get(&node);
+    member.is_some_and(|member| member.is_silent)
+}

@@ -1,0 +1,107 @@
+//! Makes a queue's limits count its messages on all nodes.
+//!
+//! The home adds what it has lent, and decides. The other nodes add what the home has, so that their
+//! producers' credit and transactions stop when the queue is full.
+
+use super::Visit;
+use packhorse_lane::wire::{Frame, Usage};
+use packhorse_model::BrokerId;
+use packhorse_queue::{Borrowed, Queue};
+
+/// Returns whether a queue has limits at which producers wait or are refused.
+fn stops_producers(queue: &Queue) -> bool {
+    queue.capacity().limited() && !queue.capacity().drops_oldest()
+}
+
+impl Visit<'_, '_> {
+    /// Adds what the other nodes have reported to the queue's own usage, and reports to them.
+    pub(super) fn share_usage(&mut self) {
+        let Some(queue) = self.env.queue() else {
+            return;
+        };
+        let home = self.gate.home;
+        let is_home = home == Some(self.env.broker());
+        let is_shared = stops_producers(queue);
+
+        let mut elsewhere = (0, 0);
+        for from in self.nodes() {
+            let counts = match from.latest_report() {
+                Some(report) if is_home => report.holds,
+                Some(report) => report.is_home && home == Some(from.session.peer()),
+                None => false,
+            };
+            if is_shared && counts {
+                elsewhere.0 += from.reports.heard_usage.messages.min(u32::MAX.into());
+                elsewhere.1 += from.reports.heard_usage.bytes.min(1 << 56);
+            }
+        }
+        if queue.capacity().downstream() != elsewhere {
+            let env = &mut *self.env;
+            env.queues.change(env.cx, env.id, |queue, _, _| {
+                queue.capacity_mut().set_downstream(elsewhere)
+            });
+        }
+
+        if is_shared && let Some(home) = home {
+            for at in 0..self.queue_lanes.pairings.len() {
+                self.report_usage(at, home);
+            }
+        }
+    }
+
+    fn report_usage(&mut self, at: usize, home: BrokerId) {
+        let to = &self.queue_lanes.pairings[at];
+        let Some(queue) = self.env.queue() else {
+            return;
+        };
+        if !to.is_node() || to.latest_report().is_none() {
+            return;
+        }
+
+        let (messages, bytes) = queue.capacity().usage();
+        let usage = if home == self.env.broker() {
+            // The peer counts what it has borrowed itself.
+            let borrowed = if to.has_reported(|report| report.holds) {
+                to.reports.heard_usage
+            } else {
+                Usage::default()
+            };
+            let demand =
+                queue.backlog_view().local_demand() + u64::from(queue.entries().peer_credit());
+            Usage {
+                messages: messages.saturating_sub(borrowed.messages),
+                bytes: bytes.saturating_sub(borrowed.bytes),
+                is_awaited: queue.capacity().counts_only_ready() && demand > 0,
+            }
+        } else if home == to.session.peer() && !queue.capacity().counts_only_ready() {
+            self.borrowed_usage(queue, home)
+        } else {
+            Usage::default()
+        };
+
+        let to = &mut self.queue_lanes.pairings[at];
+        if to.reports.sent_usage != usage {
+            to.reports.sent_usage = usage;
+            let target = to.remote_id;
+            let frame = Frame::Usage { target, usage };
+            self.env.shared.outlets.send(Some(to.session.id), &frame);
+        }
+    }
+
+    /// Returns the usage of the messages that the home has lent, without those that it may have back.
+    fn borrowed_usage(&self, queue: &Queue, home: BrokerId) -> Usage {
+        let mut messages = Borrowed(queue).count(home);
+        if self.gate.returning_to.contains(&home) {
+            messages = messages.saturating_sub(self.queue_lanes.moving_to(home).unwrap_or(0));
+        }
+
+        let (all, all_bytes) = queue.capacity().occupancy();
+        let (elsewhere, elsewhere_bytes) = queue.capacity().downstream();
+        let mean_bytes = (all_bytes - elsewhere_bytes) / (all - elsewhere).max(1);
+        Usage {
+            messages,
+            bytes: messages * mean_bytes,
+            is_awaited: false,
+        }
+    }
+}

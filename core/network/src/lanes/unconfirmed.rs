@@ -1,0 +1,217 @@
+//! The messages that this node has taken for a queue and that its home does not have yet.
+//!
+//! Their confirms and commit replies wait for the home, without a time limit. A message that a client
+//! sends after such a reply therefore follows them in the queue, whichever node takes it.
+
+use super::Env;
+use packhorse_engine::context::Context;
+use packhorse_engine::mail::Due;
+use packhorse_engine::queues::{ForwardedSend, HeldReply};
+use packhorse_model::{BrokerId, Origin, Sequence, SortedSet};
+use packhorse_queue::entry::State;
+use packhorse_queue::{Limit, Queue};
+use packhorse_store::Ticket;
+use std::collections::VecDeque;
+
+#[derive(Debug, Default)]
+pub(super) struct Unconfirmed {
+    waiters: VecDeque<Waiter>,
+    /// What the home must check, in the order of the sequence numbers.
+    sends: VecDeque<ForwardedSend>,
+    /// The refused messages whose confirms are still among the waiters.
+    refused: SortedSet<Sequence>,
+    /// All messages with a lower sequence number have reached the home, or need not go there.
+    floor: Sequence,
+    /// A reply relies on the messages below this sequence number, so the home must not refuse them.
+    relied_on_below: Sequence,
+    /// The messages below this sequence number were committed, or stored before the queue had this home.
+    accepted_below: Sequence,
+}
+
+#[derive(Debug)]
+struct Waiter {
+    /// The reply waits for all messages with a lower sequence number.
+    below: Sequence,
+    /// The local write that must also be durable before the reply is sent.
+    stored_by: Ticket,
+    reply: HeldReply,
+}
+
+impl Unconfirmed {
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiters.is_empty() && self.sends.is_empty()
+    }
+
+    pub(super) fn add_send(&mut self, send: ForwardedSend) {
+        let at = self
+            .sends
+            .partition_point(|other| other.sequence < send.sequence);
+        self.sends.insert(at, send);
+    }
+
+    /// Holds a reply until the home has its messages. `queue` is `None` if that was deleted.
+    pub(super) fn hold(&mut self, cx: &Context, queue: Option<&Queue>, reply: HeldReply) {
+        let next_sequence = queue.map_or(0, |queue| queue.entries().next_sequence());
+        let below = match reply {
+            HeldReply::Confirms {
+                sequence, count, ..
+            } => sequence + count,
+            HeldReply::AfterAll(_) => {
+                self.relied_on_below = next_sequence;
+                next_sequence
+            }
+            HeldReply::Commit(_) => {
+                // A queue that drops its oldest has room for any commit.
+                if queue.is_some_and(|queue| !queue.capacity().drops_oldest()) {
+                    self.accepted_below = next_sequence;
+                }
+                next_sequence
+            }
+        };
+
+        self.waiters.push_back(Waiter {
+            below,
+            stored_by: cx.storage.last_written(),
+            reply,
+        });
+    }
+
+    /// Notes that the messages now in the queue may have been confirmed without its home.
+    pub(super) fn accept_all(&mut self, queue: &Queue) {
+        self.accepted_below = queue.entries().next_sequence();
+    }
+
+    /// Returns the sequence number below which no limit of the home may hold messages up or make room for
+    /// them, if any of those has yet to leave.
+    pub(super) fn accepted_below(&self, queue: &Queue, home: BrokerId) -> Option<Sequence> {
+        if self.floor >= self.accepted_below || !queue.capacity().limited() {
+            return None;
+        }
+
+        // A newer message pushes the oldest ones out, as it would on one broker.
+        let displaces = queue.capacity().drops_oldest()
+            && first_unsent(queue, self.accepted_below, Some(home)).is_some();
+        (!displaces).then_some(self.accepted_below)
+    }
+
+    /// Returns what the home must check about a message.
+    #[inline]
+    pub(super) fn send_of(&self, sequence: Sequence) -> Option<ForwardedSend> {
+        let at = self
+            .sends
+            .binary_search_by_key(&sequence, |send| send.sequence)
+            .ok()?;
+        let mut send = self.sends[at];
+        if sequence < self.relied_on_below {
+            send.sender = None;
+        }
+        Some(send)
+    }
+
+    /// Answers the producer of a message that the home has refused, and that this turn has removed.
+    pub(super) fn refuse(&mut self, env: &mut Env<'_>, send: ForwardedSend, limit: Limit) {
+        self.refused.insert(send.sequence);
+        env.queues
+            .publisher()
+            .refuse_forwarded(env.cx, env.id, send, limit);
+    }
+
+    /// Releases the replies whose messages have left.
+    pub(super) fn release_forwarded(&mut self, env: &mut Env<'_>, home: Option<BrokerId>) {
+        let Some(queue) = env.queue() else { return };
+        if self.is_empty() && self.floor >= self.accepted_below {
+            return;
+        }
+
+        let unsent = first_unsent(queue, self.floor, home);
+        let unsent = unsent.unwrap_or(queue.entries().next_sequence());
+        // A commit in progress may still add entries, which the next search must find.
+        let drawn = queue.transactions().first_drawn();
+        self.floor = drawn.map_or(unsent, |drawn| drawn.min(unsent));
+        self.release(env.cx, unsent);
+    }
+
+    /// Releases all replies, because there is no home to wait for.
+    pub(super) fn release_all(&mut self, cx: &mut Context) {
+        self.release(cx, Sequence::MAX);
+    }
+
+    fn release(&mut self, cx: &mut Context, unsent: Sequence) {
+        while let Some(waiter) = self.waiters.front_mut() {
+            send_confirms(cx, waiter, unsent, &mut self.refused);
+            if waiter.below > unsent {
+                break;
+            }
+
+            if let Some(waiter) = self.waiters.pop_front()
+                && let HeldReply::AfterAll(reply) | HeldReply::Commit(reply) = waiter.reply
+            {
+                cx.send_once_stored(waiter.stored_by, reply);
+            }
+        }
+
+        let left = self.sends.partition_point(|send| send.sequence < unsent);
+        self.sends.drain(..left);
+        if self.waiters.is_empty() {
+            self.refused.clear();
+        }
+    }
+}
+
+/// Sends those of a waiter's confirms whose messages are below `unsent`, except the `refused` ones.
+fn send_confirms(
+    cx: &mut Context,
+    waiter: &mut Waiter,
+    unsent: Sequence,
+    refused: &mut SortedSet<Sequence>,
+) {
+    let HeldReply::Confirms {
+        link,
+        tag,
+        sequence,
+        count,
+    } = &mut waiter.reply
+    else {
+        return;
+    };
+
+    let end = unsent.min(waiter.below);
+    while *sequence < end {
+        let run = if refused.remove(&*sequence) {
+            1
+        } else {
+            let run_end = refused.range(*sequence..end).next().copied();
+            let run = run_end.unwrap_or(end) - *sequence;
+            let confirms = Due::Confirm {
+                link: *link,
+                first: *tag,
+                last: *tag + (run - 1),
+            };
+            cx.send_once_stored(waiter.stored_by, confirms);
+            run
+        };
+
+        *sequence += run;
+        *tag = tag.wrapping_add(run);
+        *count -= run;
+    }
+}
+
+/// Returns the first entry, at or after `from`, that may still have to go to the home. Messages
+/// that the home has lent need not, but paged entries always count.
+fn first_unsent(queue: &Queue, from: Sequence, home: Option<BrokerId>) -> Option<Sequence> {
+    let is_lent = |origin: Origin| home.is_some() && Origin::lender(&origin.route) == home;
+    let waiting = queue.indexed().entries(from).filter(|entry| {
+        matches!(
+            entry.state,
+            State::Staged | State::Scheduled | State::Available | State::Moving
+        )
+    });
+    let resident = waiting
+        .map(|entry| entry.sequence)
+        .find(|sequence| !queue.entries().origin_of(*sequence).is_some_and(is_lent));
+    resident
+        .into_iter()
+        .chain(queue.indexed().first_paged(from))
+        .min()
+}
