@@ -10,7 +10,6 @@ pub(crate) mod resolver;
 pub(crate) mod secrets;
 pub(crate) mod server;
 pub(crate) mod socket;
-mod tls;
 pub(crate) mod window;
 
 use tokio::io::{AsyncRead, AsyncWrite};

@@ -3,7 +3,7 @@
 //!
 //! Start at [`ServerOptions::load`] or [`ClientOptions::load`]. A [`Session`] then encrypts for a
 //! socket that its caller polls, and [`explain`] adds advice to a failure. [`Pending`] decides
-//! which unfinished handshake a busy server drops.
+//! which unfinished handshake a busy server drops. [`peers`] is for brokers that share a secret.
 //!
 //! This crate is internal and offers no stable interface. It depends on no other crate of the
 //! workspace, so that `packhorse-client` can use it without the broker.
@@ -11,6 +11,7 @@
 mod certificate;
 mod client;
 mod error;
+pub mod peers;
 mod pem;
 mod pending;
 mod server;

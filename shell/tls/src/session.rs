@@ -32,6 +32,15 @@ impl Session {
         &self.connection
     }
 
+    /// Returns the [`binding`](crate::peers::binding) of a session whose handshake is complete.
+    pub fn binding(&self) -> io::Result<[u8; 32]> {
+        let binding = match &self.connection {
+            rustls::Connection::Client(client) => crate::peers::binding(client),
+            rustls::Connection::Server(server) => crate::peers::binding(server),
+        };
+        binding.map_err(io::Error::other)
+    }
+
     /// Runs the handshake to its end. After `WouldBlock`, call this again when the socket is ready.
     pub fn handshake(&mut self, socket: &mut (impl Read + Write)) -> io::Result<()> {
         self.flush(socket)?;

@@ -1,11 +1,12 @@
 //! The start of a connection. The dialer proves the secret first, so a stranger who connects learns
 //! nothing that depends on it.
 
+use super::Stream;
 use super::resolver::Resolver;
 use super::secrets::{Key, Keyring, Secrets};
-use super::{Stream, tls};
 use crate::members::{MemberAddress, id_of};
 use packhorse_model::BrokerId;
+use packhorse_tls::peers;
 use ring::hmac;
 use ring::rand::{SecureRandom, SystemRandom};
 use rustls::pki_types::ServerName;
@@ -155,8 +156,8 @@ impl Credentials {
             own: id_of(name),
             keyring: Keyring::new(secrets),
             resolver,
-            acceptor: tls::acceptor().map_err(io::Error::other)?,
-            connector: tls::connector().map_err(io::Error::other)?,
+            acceptor: peers::acceptor().map_err(io::Error::other)?.into(),
+            connector: peers::connector().map_err(io::Error::other)?.into(),
             always_encrypts,
         })
     }
@@ -208,7 +209,7 @@ impl Credentials {
             let name = ServerName::from(peer.ip());
             let socket = buffered(socket, purpose);
             let stream = self.connector.connect(name, socket).await?;
-            binding = tls::binding(stream.get_ref().1).map_err(io::Error::other)?;
+            binding = peers::binding(stream.get_ref().1).map_err(io::Error::other)?;
             Box::new(stream)
         } else {
             Box::new(socket)
@@ -250,7 +251,7 @@ impl Credentials {
         let mut stream: Box<dyn Stream> = if preamble.uses_tls {
             let socket = buffered(socket, preamble.purpose);
             let stream = self.acceptor.accept(socket).await?;
-            binding = tls::binding(stream.get_ref().1).map_err(io::Error::other)?;
+            binding = peers::binding(stream.get_ref().1).map_err(io::Error::other)?;
             Box::new(stream)
         } else if is_loopback(peer) && !self.always_encrypts {
             Box::new(socket)
@@ -340,8 +341,11 @@ mod tests {
             outbound.write_all(&preamble.to_bytes()).await.unwrap();
 
             let name = ServerName::try_from("b").unwrap();
-            let mut inbound = tls::acceptor().unwrap().accept(inbound).await.unwrap();
-            let outbound = tls::connector().unwrap().connect(name, outbound);
+            let mut inbound = TlsAcceptor::from(peers::acceptor().unwrap())
+                .accept(inbound)
+                .await
+                .unwrap();
+            let outbound = TlsConnector::from(peers::connector().unwrap()).connect(name, outbound);
             let _ = tokio::io::copy_bidirectional(&mut inbound, &mut outbound.await.unwrap()).await;
         };
         tokio::spawn(proxy);

@@ -1,13 +1,11 @@
 //! The keys with which members prove their secret.
 //!
-//! A stranger who answers at a member's address gets a proof, and can test guesses against it. So the
-//! key is derived from the secret slowly.
-//!
 //! The previous release uses the secret itself as its key. A set is upgraded member by member, so such
 //! proofs are accepted, and are sent to a member for as long as it keeps sending them.
 
 use crate::lock;
-use ring::{hmac, pbkdf2};
+use packhorse_tls::peers::{KEY_ITERATIONS, derive_key};
+use ring::hmac;
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 use std::sync::{Arc, Mutex};
@@ -15,7 +13,11 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 const SALT: &[u8] = b"packhorse replica set";
-const ITERATIONS: NonZeroU32 = NonZeroU32::new(if cfg!(test) { 1 } else { 100_000 }).unwrap();
+const ITERATIONS: NonZeroU32 = if cfg!(test) {
+    NonZeroU32::MIN
+} else {
+    KEY_ITERATIONS
+};
 /// A member counts as one of the previous release for this long after its last greeting.
 const OLD_RELEASE_FOR: Duration = Duration::from_secs(3);
 
@@ -44,14 +46,7 @@ impl Secrets {
             plain: Vec::new(),
         };
         for secret in [current].into_iter().chain(previous).map(str::as_bytes) {
-            let mut key = [0; 32];
-            pbkdf2::derive(
-                pbkdf2::PBKDF2_HMAC_SHA256,
-                ITERATIONS,
-                SALT,
-                secret,
-                &mut key,
-            );
+            let key = derive_key(secret, SALT, ITERATIONS);
             secrets.derived.push(Key(key.into()));
             secrets.plain.push(Key(secret.into()));
         }
