@@ -28,8 +28,10 @@ use alloc::vec::Vec;
 use packhorse_model::QueueId;
 
 /// The version in [`Hello`].
-pub const VERSION: u16 = 9;
-/// The oldest version that a peer may have. The handshake refuses any below it.
+pub const VERSION: u16 = 10;
+/// The oldest version that another node of the cluster may have.
+pub const MIN_NODE_VERSION: u16 = 10;
+/// The oldest version that a bridge's peer may have. The handshake refuses any below it.
 pub const MIN_VERSION: u16 = 9;
 /// The first release that speaks [`MIN_VERSION`].
 pub const MIN_RELEASE: &str = "0.3.0";

@@ -519,12 +519,15 @@ impl Peers {
             .and_then(|connection| connection.opened.member);
         self.note_refusal(cx, member.is_some(), &why);
 
+        // A node that is refused for its release has not said whether it has a cluster.
+        let dialed = dial.and_then(|token| self.dials.by_token(token));
+        let is_node = member.is_some() || matches!(dialed, Some((DialKey::Node(_), _)));
+        self.founding.has_met_cluster |= is_node && why.code == "node-outdated";
+
         if let Some(node) = member {
             if why.code == "forked-or-restored" && self.known.contains_key(&node) {
                 self.restored.insert(node);
             }
-            // A node that is refused for its release has not said whether it has a cluster.
-            self.founding.has_met_cluster |= why.code == "node-outdated";
 
             self.report_connecting(cx);
             cx.outbox.post(ClusterMail::Down(session).into());

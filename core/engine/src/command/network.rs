@@ -228,6 +228,9 @@ impl Stall {
     /// The prefix of `text` when the reason comes from the peer.
     pub const BY_PEER: &str = "closed by the peer: ";
 
+    /// What an operator must do about nodes whose versions cannot share a cluster.
+    pub const UPGRADE_STEP: &str = "stop all nodes, upgrade them, and start them again";
+
     /// Codes with which one broker refuses another's connection, as opposed to a failure of the
     /// network.
     pub const REFUSALS: [&str; 13] = [

@@ -18,7 +18,8 @@ use packhorse_engine::mail::{
 };
 use packhorse_engine::options::{Bridge, BridgeProtocol};
 use packhorse_lane::wire::{
-    ClusterFrame, Control, Frame, Hello, MIN_RELEASE, MIN_VERSION, Terms, VERSION, Wire,
+    ClusterFrame, Control, Frame, Hello, MIN_NODE_VERSION, MIN_RELEASE, MIN_VERSION, Terms,
+    VERSION, Wire,
 };
 use packhorse_model::{BrokerId, Planted, Seed, planted};
 use packhorse_sasl::scram::hmac;
@@ -62,14 +63,23 @@ pub(super) fn removed() -> Stall {
 /// names both.
 fn check_version(cx: &Context, connection: &Connection) -> Result<(), Stall> {
     let version = connection.version();
-    if version >= MIN_VERSION {
+    let minimum = if connection.is_node() {
+        MIN_NODE_VERSION
+    } else {
+        MIN_VERSION
+    };
+    if version >= minimum {
         return Ok(());
     }
 
     let peer = connection.node();
+    let step = if connection.is_node() {
+        Stall::UPGRADE_STEP.into()
+    } else {
+        format!("upgrade \"{peer}\" to {MIN_RELEASE} or later")
+    };
     let text = format!(
-        "broker \"{peer}\" speaks lane protocol {version}, but broker \"{}\" requires at least {MIN_VERSION}; \
-         upgrade \"{peer}\" to {MIN_RELEASE} first, or stop all nodes and upgrade them together",
+        "broker \"{peer}\" speaks lane protocol {version}, but broker \"{}\" requires at least {minimum}; {step}",
         cx.config.broker_name
     );
     Err(Stall::new("node-outdated", text))

@@ -30,8 +30,8 @@ pub(crate) struct Mesh {
     paused: Option<usize>,
     /// Nodes that cannot reach the log, although their sessions work.
     pub(crate) without_log: Vec<usize>,
-    /// A node whose `Hello` is changed to state version 8 of the lane protocol.
-    pub(crate) outdated: Option<usize>,
+    /// A node whose `Hello` is changed to state another version of the lane protocol.
+    pub(crate) outdated: Option<(usize, u8)>,
     /// A change to the bytes that pass between nodes.
     pub(crate) rewrite: Option<fn(&mut [u8])>,
     /// All bytes that have passed between nodes.
@@ -232,7 +232,9 @@ impl Mesh {
         }
 
         let mut bytes = std::mem::take(&mut self[from].pipes[output].from_broker);
-        if self.outdated == Some(from) {
+        if let Some((node, version)) = self.outdated
+            && node == from
+        {
             let hello = [
                 &[1, 1][..],
                 &packhorse_lane::wire::VERSION.to_be_bytes(),
@@ -243,7 +245,7 @@ impl Mesh {
                 .windows(hello.len())
                 .position(|window| window == hello)
             {
-                bytes[at + 3] = 8;
+                bytes[at + 3] = version;
             }
         }
 
