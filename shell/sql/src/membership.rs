@@ -12,6 +12,15 @@ use uuid::Uuid;
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 
+/// Follows the release in `member.version`. Nodes without it cannot share a cluster with this one.
+const VERSION_SUFFIX: &str = "+lanes.10";
+
+/// Lists the other nodes that are held by a process whose version lacks the suffix `$2`.
+const OUTDATED_NODES: &str = "
+    SELECT name FROM packhorse.member JOIN packhorse.node ON node.id = member.node AND node.holder = member.holder
+    WHERE name <> $1 AND expires > clock_timestamp() AND strpos(member.version, $2) = 0
+    ORDER BY name";
+
 /// Inserts or refreshes this process's row, and removes old members and requests. A member with an
 /// advertised address stays for a week, because it may come back.
 const HEARTBEAT: &str = "
@@ -225,6 +234,7 @@ impl Membership {
             tls_port,
             advertised,
         } = self.address.clone().unwrap_or_default();
+        let version = format!("{}{VERSION_SUFFIX}", packhorse_model::broker_version!());
         let params: [Param<'_>; 9] = [
             (&self.process, Type::UUID),
             (&self.name, Type::TEXT),
@@ -234,13 +244,23 @@ impl Membership {
             (&port.map(i32::from), Type::INT4),
             (&tls_port.map(i32::from), Type::INT4),
             (&advertised, Type::BOOL),
-            (&packhorse_model::broker_version!(), Type::TEXT),
+            (&version, Type::TEXT),
         ];
 
         self.runtime
             .block_on(self.connection.query(HEARTBEAT, &params))?;
         self.announced = Some(Instant::now());
         Ok(())
+    }
+
+    /// Returns the other nodes that are running version 0.3.0 or earlier. The schema keeps further ones
+    /// from starting.
+    pub fn outdated_nodes(&mut self) -> Result<Vec<String>, Error> {
+        let params: [Param<'_>; _] = [(&self.name, Type::TEXT), (&VERSION_SUFFIX, Type::TEXT)];
+        let nodes = self
+            .runtime
+            .block_on(self.connection.query(OUTDATED_NODES, &params))?;
+        Ok(nodes.iter().map(|row| row.get("name")).collect())
     }
 
     /// Returns the nodes whose leases have been silent for `after`. Each is reported again after

@@ -91,6 +91,11 @@ impl Cluster {
         Ok(())
     }
 
+    /// Returns the other nodes whose versions cannot share a cluster with this one.
+    pub(super) fn outdated_nodes(&mut self) -> Result<Vec<String>, Error> {
+        self.membership.outdated_nodes()
+    }
+
     /// Continues on a thread of its own, as the holder.
     pub(super) fn follow(mut self, lease: &Lease) -> Result<(), ExitReason> {
         self.membership.set_lease(lease);

@@ -9,7 +9,7 @@ use std::net::TcpStream;
 use std::process::Command;
 use std::time::Duration;
 
-/// A second process of node `a`.
+/// A process of node `a` that does not hold it.
 struct Standby {
     _process: BrokerProcess,
     url: String,
@@ -86,6 +86,30 @@ fn a_standby_takes_over_with_the_rules_and_the_certificate_that_it_has_reloaded(
     ]);
     let queue = get_text(&standby.url, "/api/v1/queues/q");
     assert!(queue.contains("\"max_messages\":222"), "{queue}");
+}
+
+#[test]
+#[ignore = "needs PostgreSQL"]
+fn a_node_waits_while_another_runs_an_outdated_version() {
+    let site = Site::new();
+    let outdated = super::nodes::start(&site, "b");
+    until("the holder's row", || {
+        site.count("member WHERE role = 'holder'") == 1
+    });
+    site.server
+        .query("UPDATE packhorse.member SET version = '0.3.0'");
+
+    let mut serve = site.command(&["--store", &site.server.url()]);
+    serve.arg("--set=store.adopt_after_ms=0");
+    let waiting = Standby::start(serve);
+    let status = waiting.run(&["status"]);
+    assert!(status.contains("ALARM node-outdated"), "{status}");
+    assert!(status.contains("stop all nodes"), "{status}");
+
+    super::nodes::stop(outdated);
+    until("the claim", || {
+        site.count("node WHERE name = 'a' AND holder IS NOT NULL") == 1
+    });
 }
 
 #[test]
