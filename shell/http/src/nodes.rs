@@ -16,7 +16,6 @@ mod lists;
 mod missing;
 pub(crate) mod previews;
 mod reach;
-pub(crate) mod releases;
 mod replays;
 mod restoration;
 mod serving;

@@ -6,7 +6,6 @@ use crate::arguments::{Arguments, Body};
 use crate::exchanges::{read_arguments, show_arguments};
 use crate::forwards;
 use crate::impact::{self, Proposal};
-use crate::nodes::releases;
 use crate::problem::Problem;
 use crate::request::ApiRequest;
 use crate::values::{
@@ -284,13 +283,6 @@ pub(crate) async fn put_policy(
 
     let shown = serde_json::json!(shape(policy.clone())).to_string();
     request.caller.record_change(format!("{shown:.1000}"));
-
-    if let Some(feature) = releases::new_in_policy(&policy) {
-        // Only a user who may set the policy learns about the other nodes.
-        let put = Box::new(PolicyCommand::Put(Box::new(policy.clone())));
-        ask(&app, Some(&request.caller), PolicyCommand::DryRun(put)).await?;
-        releases::require_upgrade(&app, &feature).await?;
-    }
 
     let is_unlimited = lacks_size_limit(&policy.settings);
     let command = PolicyCommand::Put(Box::new(policy));

@@ -7,16 +7,15 @@ pub(crate) mod shapes;
 pub(crate) mod tokens;
 
 use crate::access::Caller;
-use crate::api::{Answer, App, Shared, StatusAnswer};
+use crate::api::{Answer, App, StatusAnswer};
 use crate::arguments::{Arguments, Body};
 use crate::erased::blocking;
-use crate::nodes::releases;
 use crate::problem::Problem;
 use crate::request::{ApiRequest, next_cursor};
 use crate::routes;
 use crate::service::router;
 use axum::Json;
-use axum::extract::{Request, State};
+use axum::extract::Request;
 use axum::http::StatusCode;
 use packhorse_access::{Channel, Error, ErrorKind, PasswordHash, Principal, Role, Token, Users};
 use packhorse_api::users::{ChangedUser, PasswordArguments, User, UserArguments, UserPage};
@@ -208,11 +207,7 @@ pub(crate) async fn get_user(request: ApiRequest) -> Answer<User> {
         (status = 201, body = ChangedUser, description = "The user was added and is durable"),
     )
 ))]
-pub(crate) async fn put_user(
-    State(app): Shared,
-    request: ApiRequest,
-    body: Body,
-) -> StatusAnswer<ChangedUser> {
+pub(crate) async fn put_user(request: ApiRequest, body: Body) -> StatusAnswer<ChangedUser> {
     let [name] = names(&request, &["exists"])?;
     let exists = request
         .query
@@ -223,12 +218,6 @@ pub(crate) async fn put_user(
         exists.map_err(|_| Problem::bad("invalid-parameter", "exists must be true or false"))?;
     let arguments = UserArguments::parse(body)?;
     request.caller.record_change(shapes::describe(&arguments));
-
-    if let Some(Ok(role)) = arguments.role.as_deref().map(str::parse)
-        && let Some(feature) = releases::new_in_role(role)
-    {
-        releases::require_upgrade(&app, &feature).await?;
-    }
 
     let caller = request.caller.principal().clone();
     let edited = apply(request.caller, move |users| {

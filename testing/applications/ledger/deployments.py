@@ -130,8 +130,7 @@ class Deployment(ABC):
         elif event == PAUSE:
             self.pause(random.choice(self.serving))
         elif event == UPGRADE:
-            outdated = [node for node in self.nodes if node not in self.upgraded]
-            self.upgrade(random.choice(outdated), random)
+            self.upgrade_next(random)
         else:
             node = random.choice(self.serving)
             self.take_down(node, is_graceful=event == "restart")
@@ -145,6 +144,10 @@ class Deployment(ABC):
     def pause(self, node: Node) -> None:
         self.processes.pause(node.name, PAUSE_SECONDS)
         self.processes.wait_until(f"node {node.name} is ready", node.is_ready)
+
+    def upgrade_next(self, random: Random) -> None:
+        outdated = [node for node in self.nodes if node not in self.upgraded]
+        self.upgrade(random.choice(outdated), random)
 
     def upgrade(self, node: Node, random: Random) -> None:
         self.take_down(node, is_graceful=True)
@@ -363,6 +366,18 @@ class Cluster(ThreeNodes):
     def variables(self, node: Node) -> dict[str, str]:
         secret = {"PACKHORSE_CLUSTER__SECRET": "a-secret-for-tests"}
         return super().variables(node) | secret
+
+    def upgrade_next(self, random: Random) -> None:
+        """Upgrades all nodes together, because the versions refuse each other."""
+        for node in random.sample(self.nodes, len(self.nodes)):
+            self.take_down(node, is_graceful=True)
+            self.upgraded.append(node)
+
+        time.sleep(random.uniform(0, LONGEST_UPGRADE_SECONDS))
+        for node in self.nodes:
+            self.launch(node)
+        for node in self.nodes:
+            self.admit(node)
 
 
 class ReplicaSet(ThreeNodes):

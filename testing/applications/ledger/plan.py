@@ -306,9 +306,10 @@ def can_check_groups(habits: Habits) -> bool:
 
 
 def draw_upgrade_plan(seed: int, deployment: str) -> Plan:
-    """Upgrades each node, and starts new consumers in each mixture of versions."""
+    """Upgrades a set's members in turn, or all nodes at once, and redeploys."""
     random = Random(f"events {seed}")
-    kinds = [UPGRADE, REDEPLOY] * len(ThreeNodes.node_names)
+    is_rolling = deployment == REPLICAS
+    kinds = [UPGRADE, REDEPLOY] * (len(ThreeNodes.node_names) if is_rolling else 1)
     events = [
         Event(kind, random.randint(1, 8), random.getrandbits(32)) for kind in kinds
     ]
@@ -320,7 +321,7 @@ def draw_upgrade_plan(seed: int, deployment: str) -> Plan:
     for habits in applications:
         habits.redeclares = habits.framework == "spring-amqp"
         send_throughout(habits)
-    return Plan(seed, deployment, events, applications, forbids_refusals=True)
+    return Plan(seed, deployment, events, applications, forbids_refusals=is_rolling)
 
 
 def send_throughout(habits: Habits) -> None:

@@ -136,12 +136,18 @@ class PlanTest(unittest.TestCase):
         self.assertAlmostEqual(link.take(0, now=10.5), 11.03)
         self.assertAlmostEqual(link.take(0, now=20), 20.03)
 
-    def test_an_upgrade_meets_celery_and_spring_on_each_node(self) -> None:
+    def test_an_upgrade_meets_celery_and_spring(self) -> None:
         for plan in map(draw_plan, UPGRADE_SEEDS[:20]):
             kinds = [event.kind for event in plan.events]
-            self.assertEqual(kinds, [UPGRADE, REDEPLOY] * 3)
+            self.assertEqual(kinds, [UPGRADE, REDEPLOY])
             frameworks = [habits.framework for habits in plan.applications]
             self.assertEqual(frameworks, ["celery", "spring-amqp", "spring"])
+
+    def test_the_upgrade_of_a_set_rolls_without_refusals(self) -> None:
+        for seed in UPGRADE_SEEDS[:20]:
+            plan = draw_plan(seed, REPLICAS)
+            kinds = [event.kind for event in plan.events]
+            self.assertEqual(kinds, [UPGRADE, REDEPLOY] * 3)
             self.assertTrue(plan.forbids_refusals)
 
     def test_long_work_has_even_deployments_with_both_series(self) -> None:

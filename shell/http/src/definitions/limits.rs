@@ -4,22 +4,12 @@ use super::Definition;
 use super::import::Change;
 use crate::api::App;
 use crate::forwards;
-use crate::nodes::releases;
 use crate::problem::Problem;
 use packhorse_broker::{ImportPlan, RoutingCommand};
 use packhorse_model::{Address, QueueName};
 use std::sync::Arc;
 
 pub(super) async fn check(app: &Arc<App>, changes: &[Change]) -> Result<(), Problem> {
-    let new_feature = changes.iter().find_map(|change| match &change.definition {
-        Definition::Policy(policy) => releases::new_in_policy(policy),
-        Definition::User(_, defined) => releases::new_in_role(defined.user.role),
-        _ => None,
-    });
-    if let Some(feature) = new_feature {
-        releases::require_upgrade(app, &feature).await?;
-    }
-
     let plan = Box::new(plan_of(changes)?);
     forwards::ask(app, RoutingCommand::CheckImport(plan)).await?;
     Ok(())

@@ -220,7 +220,6 @@ impl Review {
 
 /// Names the node in each sentence of an explanation, and directs its commands at that node.
 ///
-/// The commands are found in the text, because a node of version 0.3.0 sends them in no other form.
 /// Without `--node`, a command with a sequence number would act on another node's message.
 pub(super) fn attribute(finding: &mut Value, node: &str, is_remote: bool) {
     let Some(text) = finding["explanation"].as_str() else {

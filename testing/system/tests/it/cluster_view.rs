@@ -4,17 +4,13 @@ mod coverage;
 mod recorded;
 
 use crate::common::{Broker, get, get_text, packhorse, refused, succeed};
-use packhorse_test_support::{binary, serve_with, until};
+use packhorse_test_support::until;
 use rustix::process::Signal;
 use serde_json::{Value, json};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use tempfile::TempDir;
 
 fn start(dir: &Path, node: &str, seed: Option<&Broker>) -> Broker {
-    start_with(&binary(), dir, node, seed)
-}
-
-fn start_with(binary: &Path, dir: &Path, node: &str, seed: Option<&Broker>) -> Broker {
     let dir = dir.join(node);
     std::fs::create_dir_all(&dir).unwrap();
 
@@ -33,22 +29,15 @@ fn start_with(binary: &Path, dir: &Path, node: &str, seed: Option<&Broker>) -> B
         flags.extend(["--join", seed]);
     }
 
-    let ready_file = dir.join("ready.json");
-    let mut command = serve_with(binary, &dir, &flags);
-    command.arg("--ready-file").arg(&ready_file);
-    Broker::spawn(&mut command, &ready_file)
+    Broker::start(&dir, &flags)
 }
 
+/// Starts the nodes a, b and so on.
 pub(crate) fn cluster<const N: usize>() -> (TempDir, [Broker; N]) {
-    cluster_of(std::array::from_fn(|_| binary()))
-}
-
-/// Starts the nodes a, b and so on, each with its own binary.
-fn cluster_of<const N: usize>(binaries: [PathBuf; N]) -> (TempDir, [Broker; N]) {
     let dir = tempfile::tempdir().unwrap();
     let mut nodes = Vec::new();
-    for (binary, name) in binaries.iter().zip(["a", "b", "c"]) {
-        nodes.push(start_with(binary, dir.path(), name, nodes.first()));
+    for name in &["a", "b", "c"][..N] {
+        nodes.push(start(dir.path(), name, nodes.first()));
     }
 
     let sees_all = |view: &Value| view["complete"] == true && view["nodes"][N - 1].is_object();

@@ -1,10 +1,11 @@
-//! Bridges and rolling upgrades between this binary and that of the latest release.
+//! Bridges to the latest release, and the upgrade of its clusters.
 //!
 //! `.config/nextest.toml` leaves these tests out by the end of their names.
 
-use crate::cluster_view::{await_voters, has};
+use crate::cluster_view::await_voters;
 use crate::common::{Broker, get, succeed};
 use crate::three_nodes::await_ready;
+use packhorse_client::ConnectOptions;
 use packhorse_test_support::{
     Link, Relay, ReservedPort, Signal, binary, clean_command, serve_with, until,
 };
@@ -14,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 use tempfile::TempDir;
+use tokio::runtime::Runtime;
 
 /// The messages that cross a bridge in each direction for each kill.
 const BATCH: u64 = 1000;
@@ -60,11 +62,13 @@ impl Node {
         self.start();
     }
 
-    fn upgrade(&mut self) {
+    fn stop(&mut self) {
         let broker = self.broker.take().unwrap();
         broker.signal(Signal::TERM);
         assert_eq!(broker.wait(), Some(0));
+    }
 
+    fn start_upgraded(&mut self) {
         self.binary = binary();
         self.start();
     }
@@ -89,33 +93,31 @@ impl Node {
 
     /// Sends persistent messages whose bodies are `numbers`. They have no ids that could hide a duplicate.
     fn send(&self, queue: &str, numbers: Range<u64>) {
+        self.send_padded(queue, numbers, 0);
+    }
+
+    /// Pads each body with zeros to `width` bytes.
+    fn send_padded(&self, queue: &str, numbers: Range<u64>, width: usize) {
         let file = self.dir.path().join("messages.jsonl");
-        let lines = numbers.map(|number| format!("{{\"body\":\"{number}\",\"durable\":true}}\n"));
+        let lines =
+            numbers.map(|number| format!("{{\"body\":\"{number:0width$}\",\"durable\":true}}\n"));
         fs::write(&file, String::from_iter(lines)).unwrap();
         succeed(self.command(&format!("queue import {queue}")).arg(file));
     }
 
     #[track_caller]
-    fn assert_receives(&self, queue: &str, numbers: Range<u64>) {
-        let count = numbers.end - numbers.start;
-        let bodies = self.run(&format!("receive {queue} --count {count} --timeout 1min"));
-        let received = Vec::from_iter(bodies.lines().map(|body| body.parse::<u64>().unwrap()));
-        assert_eq!(received, Vec::from_iter(numbers), "{queue}");
+    fn receive(&self, queue: &str, count: u64) -> Vec<u64> {
+        let bodies = self.run(&format!("receive {queue} --count {count} --timeout 2min"));
+        bodies.lines().map(|body| body.parse().unwrap()).collect()
     }
 
-    /// Returns the number of messages in this broker's part of a queue.
+    /// Returns a count of this broker's part of a queue, such as `ready`.
+    fn count(&self, queue: &str, field: &str) -> u64 {
+        self.broker().queue(queue)[field].as_u64().unwrap()
+    }
+
     fn depth(&self, queue: &str) -> u64 {
-        self.broker().queue(queue)["depth"].as_u64().unwrap()
-    }
-
-    /// Waits until `queue list` shows a queue with this depth in the whole cluster.
-    fn await_listed(&self, queue: &str, depth: u64) {
-        until(&format!("a depth of {depth} in {queue}"), || {
-            let output = self.run("queue list --json");
-            let list: serde_json::Value = serde_json::from_str(&output).unwrap();
-            let mut rows = list["queues"].as_array().unwrap().iter();
-            rows.any(|row| row["name"] == queue && row["cluster"]["depth"] == depth)
-        });
+        self.count(queue, "depth")
     }
 }
 
@@ -171,46 +173,113 @@ fn check_bridges(dialing_binary: &Path, accepting_binary: &Path) {
     });
     for (destination, queue) in [(&acceptor, "pushed"), (&dialer, "pulled")] {
         assert_eq!(destination.depth(queue), sent, "{queue}");
-        destination.assert_receives(queue, 0..sent);
+        assert_eq!(
+            destination.receive(queue, sent),
+            Vec::from_iter(0..sent),
+            "{queue}"
+        );
+    }
+}
+
+/// Starts three nodes of the latest release, which reach each other over `link`.
+fn released_cluster(link: &Link) -> ([Node; 3], [Relay; 3]) {
+    let mut nodes = ["a", "b", "c"].map(|name| Node::new(name, &released_binary()));
+    let relays = nodes
+        .each_ref()
+        .map(|node| Relay::to(node.port.address(), link));
+    for (node, own) in nodes.iter_mut().zip(&relays) {
+        node.flags.extend([
+            "--cluster=shop".into(),
+            "--set=cluster.secret=a secret of the cluster".into(),
+            format!("--advertise={}", own.address()),
+        ]);
+        node.flags.extend(
+            relays
+                .iter()
+                .map(|relay| format!("--join={}", relay.address())),
+        );
+        node.start();
+    }
+    await_cluster(&nodes);
+    (nodes, relays)
+}
+
+#[test]
+#[ignore = "needs the binary of the latest release in PACKHORSE_RELEASED_BIN"]
+fn no_cluster_forms_with_a_node_of_the_latest_release() {
+    let (mut nodes, _relays) = released_cluster(&Link::default());
+    nodes[0].stop();
+    // The upgraded node then dials as it does beyond loopback.
+    nodes[0].flags.push("--set=cluster.always_tls=true".into());
+    nodes[0].start_upgraded();
+
+    for node in &nodes {
+        until("an alarm that names the upgrade step", || {
+            let output = node.command("status").output().unwrap();
+            let status = String::from_utf8_lossy(&output.stdout);
+            status.contains("stop all nodes, upgrade them, and start them again")
+        });
     }
 }
 
 #[test]
 #[ignore = "needs the binary of the latest release in PACKHORSE_RELEASED_BIN"]
-fn a_cluster_serves_during_a_rolling_upgrade_with_a_node_of_the_latest_release() {
-    let mut nodes = ["a", "b", "c"].map(|name| Node::new(name, &released_binary()));
-    let addresses = nodes.each_ref().map(|node| node.port.address());
+fn an_upgrade_gathers_the_messages_that_were_stored_with_a_node_of_the_latest_release() {
+    let link = Link::new(1000, Duration::from_millis(1));
+    let (mut nodes, relays) = released_cluster(&link);
+    nodes[0].run("queue create orders");
+    let sent = [0..200, 200..400, 400..405];
+    for (node, numbers) in nodes.iter().zip(&sent) {
+        node.send_padded("orders", numbers.clone(), 10_000);
+    }
+
+    // A consumer at c, which settles nothing, draws messages over a link that is slow and then fails.
+    link.set_rate(2);
+    let runtime = Runtime::new().unwrap();
+    let options = ConnectOptions::new(format!("amqp://{}", nodes[2].broker().amqp())).unwrap();
+    let connection = runtime
+        .block_on(options.reconnect(false).connect())
+        .unwrap();
+    let session = runtime.block_on(connection.session()).unwrap();
+    let _consumer = runtime.block_on(session.consumer("orders")).unwrap();
+    let moving = || nodes[0].count("orders", "moving") + nodes[1].count("orders", "moving");
+    until("messages in transit", || moving() > 0);
+    for relay in &relays {
+        relay.cut();
+    }
+    assert!(moving() > 0);
+
+    // Messages leave a node from the front, so those that are still there are its last ones.
+    let mut stayed = sent.clone();
+    for (node, numbers) in nodes.iter().zip(&mut stayed).take(2) {
+        numbers.start = numbers.end - node.count("orders", "ready");
+    }
+
     for node in &mut nodes {
-        node.flags.extend([
-            "--cluster=shop".into(),
-            "--set=cluster.secret=a secret of the cluster".into(),
-        ]);
-        node.flags
-            .extend(addresses.map(|address| format!("--join={address}")));
-        node.start();
+        node.stop();
+    }
+    link.set_rate(1000);
+    for relay in &relays {
+        relay.heal();
+    }
+    for node in &mut nodes {
+        node.start_upgraded();
     }
     await_cluster(&nodes);
 
-    for (index, node) in nodes.iter().enumerate() {
-        node.run(&format!("queue create backlog-{index}"));
-        node.send(&format!("backlog-{index}"), 0..100);
+    let mut received = nodes[1].receive("orders", 405);
+    for numbers in stayed {
+        let of_node = received
+            .iter()
+            .copied()
+            .filter(|number| numbers.contains(number));
+        assert_eq!(Vec::from_iter(of_node), Vec::from_iter(numbers));
     }
-
-    // The last node runs the release until the end, and the last round has only upgraded nodes.
-    for (index, other) in [(0, 2), (1, 2), (2, 0)] {
-        nodes[index].upgrade();
-        await_cluster(&nodes);
-        check_service(&nodes[index], &nodes[other], &format!("from-{index}"));
-        check_service(&nodes[other], &nodes[index], &format!("to-{index}"));
-        check_new_definitions(&nodes[index], index == 2);
-    }
-
-    for index in 0..3 {
-        let queue = format!("backlog-{index}");
-        let other = &nodes[(index + 1) % 3];
-        other.await_listed(&queue, 100);
-        other.assert_receives(&queue, 0..100);
-    }
+    received.sort_unstable();
+    assert_eq!(received, Vec::from_iter(0..405));
+    until("empty nodes", || {
+        nodes.iter().all(|node| node.depth("orders") == 0)
+    });
 }
 
 /// Waits until each node is ready and reaches the others.
@@ -223,46 +292,4 @@ fn await_cluster(nodes: &[Node; 3]) {
             get(&broker.url(), "/api/v1/status")["cluster"]["complete"] == true
         });
     }
-}
-
-/// The release cannot read these, so they are accepted only once no node runs it.
-fn check_new_definitions(upgraded: &Node, are_all_upgraded: bool) {
-    let file = upgraded.dir.path().join("definitions.toml");
-    let users = "[[user]]\nname = \"root\"\nrole = \"admin\"\npassword = \"a long password\"\n\
-                 [[user]]\nname = \"scraper\"\nrole = \"monitor\"\n";
-    fs::write(&file, users).unwrap();
-
-    for line in [
-        "policy set retries --match none delayed-retry-type=all delayed-retry-min=1000",
-        &format!("definitions import {} --dry-run", file.display()),
-    ] {
-        let output = upgraded.command(line).output().unwrap();
-        assert_eq!(output.status.success(), are_all_upgraded, "{output:?}");
-        if !are_all_upgraded {
-            has(
-                &String::from_utf8_lossy(&output.stderr),
-                "upgrade all nodes first",
-            );
-        }
-    }
-}
-
-/// Declares a queue at `near` and fills it there. Then lists, receives and purges it at `far`.
-fn check_service(near: &Node, far: &Node, queue: &str) {
-    near.run(&format!("queue create {queue} --max-deliveries 3"));
-    near.run(&format!("exchange create {queue}-in --type fanout"));
-    near.run(&format!("exchange bind {queue}-in {queue}"));
-    far.await_listed(queue, 0);
-    has(&far.run("exchange list"), &format!("{queue}-in"));
-
-    // The purge comes first, because messages may follow a consumer that has just left.
-    near.send(queue, 0..30);
-    far.send(queue, 30..50);
-    far.await_listed(queue, 50);
-    far.run(&format!("queue purge {queue} --cluster"));
-    assert_eq!([near.depth(queue), far.depth(queue)], [0, 0]);
-
-    near.send(queue, 50..150);
-    far.assert_receives(queue, 50..150);
-    near.await_listed(queue, 0);
 }

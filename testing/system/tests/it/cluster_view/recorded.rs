@@ -9,14 +9,13 @@ mod recording;
 mod routes;
 mod script;
 
-use super::{api, await_queue, cluster_of, run};
+use super::{api, await_queue, cluster, run};
 use crate::common::Broker;
 use packhorse_client::{ConnectOptions, Connection, Session};
-use packhorse_test_support::{Signal, binary, until};
+use packhorse_test_support::{Signal, until};
 use recording::Recording;
 use script::Player;
 use serde_json::json;
-use std::path::PathBuf;
 use tokio::runtime::Runtime;
 
 #[derive(Clone, Copy, PartialEq)]
@@ -26,8 +25,6 @@ enum Situation {
     Silent,
     /// `orders` stands for a temporary queue of node b, which the other nodes lack.
     Absent,
-    /// Node c runs the latest release.
-    Released,
 }
 
 impl Situation {
@@ -36,36 +33,27 @@ impl Situation {
             Situation::Healthy => "healthy",
             Situation::Silent => "silent",
             Situation::Absent => "absent",
-            Situation::Released => "released",
         }
     }
 }
 
 #[test]
 fn on_a_healthy_cluster() {
-    check(Situation::Healthy, binary());
+    check(Situation::Healthy);
 }
 
 #[test]
 fn with_a_silent_node() {
-    check(Situation::Silent, binary());
+    check(Situation::Silent);
 }
 
 #[test]
 fn with_nodes_that_lack_the_queue() {
-    check(Situation::Absent, binary());
+    check(Situation::Absent);
 }
 
-#[test]
-#[ignore = "needs the binary of the latest release in PACKHORSE_RELEASED_BIN"]
-fn with_a_node_of_the_latest_release() {
-    let released = std::env::var_os("PACKHORSE_RELEASED_BIN")
-        .expect("PACKHORSE_RELEASED_BIN must be the path of the latest release's binary");
-    check(Situation::Released, released.into());
-}
-
-fn check(situation: Situation, binary_of_c: PathBuf) {
-    let (_dir, nodes) = cluster_of([binary(), binary(), binary_of_c]);
+fn check(situation: Situation) {
+    let (_dir, nodes) = cluster::<3>();
     let [a, b, c] = &nodes;
     let mut player = Player::new(&nodes);
 
