@@ -187,7 +187,7 @@ test("a branch is decided only after confirmation, and the decision is audited",
 });
 
 test("the map shows a bridge stall and recover without a reload", async (t) => {
-  const cluster = ["cluster.name=retail", `cluster.secret=${PASSWORD}`];
+  const cluster = ["cluster.name=retail", `cluster.secret=${PASSWORD.repeat(2)}`];
   const broker = await Broker.start(t, { settings: cluster });
   await Broker.start(t, { name: "shop-2", open: true, settings: [...cluster, `cluster.join=${broker.amqp}`] });
   const depot = await Broker.start(t, { name: "depot", open: true });

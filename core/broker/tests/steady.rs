@@ -383,6 +383,7 @@ impl World {
             peer: "peer".into(),
             local: "here".into(),
             loopback: true,
+            binding: None,
         };
         for id in [1, 2] {
             let input = Input::Accepted {

@@ -8,7 +8,7 @@ pub use forward::{decode_answer, encode_answer, merge_page};
 use crate::command::{Command, Reply};
 use crate::mail::{Body, ClusterMail, LinksMail};
 pub use crate::options::Protocol;
-use crate::options::{DialTls, HostPort};
+use crate::options::{DialTls, Encryption, HostPort};
 use packhorse_access::{Access, Attempt, Verdict};
 use packhorse_catalog::log::LogEvent;
 use packhorse_lane::wire::Wire;
@@ -24,6 +24,9 @@ pub struct Endpoint {
     pub local: String,
     /// Both ends are loopback addresses: logins without a user are allowed.
     pub loopback: bool,
+    /// Set if two nodes use TLS without certificates. Only the two ends of that session know the
+    /// value, so their login must cover it.
+    pub binding: Option<Box<[u8; 32]>>,
 }
 
 /// What a listener has established about a connection. The default describes AMQP over plain TCP.
@@ -240,8 +243,10 @@ pub enum Effect {
         token: u64,
         /// Where to connect.
         address: HostPort,
-        /// `None` means plain TCP.
+        /// `None` means a plain listener.
         tls: Option<Box<DialTls>>,
+        /// When to ask a plain listener for the encryption between nodes.
+        encryption: Encryption,
     },
     /// The answer to an operator.
     AdminReply {

@@ -4,8 +4,9 @@ mod network;
 mod prefixes;
 
 pub use network::{
-    Bridge, BridgeDirection, BridgeMode, BridgeProtocol, Cluster, DialTls, FailoverServer,
-    HostPort, LaneOptions, NetworkOptions, Protocol, ReplicaSetOptions, RestoreOptions, Secret,
+    Bridge, BridgeDirection, BridgeMode, BridgeProtocol, Cluster, DialTls, Encryption,
+    FailoverServer, HostPort, LaneOptions, NetworkOptions, Protocol, ReplicaSetOptions,
+    RestoreOptions, Secret,
 };
 
 pub use packhorse_queue::Window;

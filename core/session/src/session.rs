@@ -239,6 +239,7 @@ impl Session {
         };
         let mut session = Session::on_channel(broker, origin, channel, secret, options);
         session.peer.relayed_by.clone_from(&security.relayed_by);
+        session.login.binding.clone_from(&endpoint.binding);
         session
     }
 

@@ -26,7 +26,7 @@ auth:
 tls:
   # A Secret with tls.crt and tls.key. The Service then has only the ports with TLS.
   existingSecret: ""
-  # The nodes of a cluster use TLS too. The Secret also needs ca.crt, and the certificate must name the pods.
+  # The nodes of a cluster use this certificate for their TLS. The Secret also needs ca.crt, and the certificate must name the pods.
   betweenNodes: false
 
 # Either of the first two replaces the volumes. A replica set has no database.

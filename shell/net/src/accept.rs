@@ -80,6 +80,20 @@ impl Acceptor {
         Ok(())
     }
 
+    /// Returns whether there are listeners, and all of them are open.
+    pub(crate) fn is_listening(&self) -> bool {
+        !self.listeners.is_empty() && self.suspended.is_empty()
+    }
+
+    /// Gives up the open listeners, so that another thread can serve them.
+    pub(crate) fn take_listeners(&mut self, registry: &Registry) -> io::Result<Vec<Listener>> {
+        for listener in &mut self.listeners {
+            registry.deregister(&mut listener.socket)?;
+        }
+        self.ready = false;
+        Ok(std::mem::take(&mut self.listeners))
+    }
+
     pub(crate) fn close(&mut self) {
         self.listeners.clear();
         self.suspended.clear();

@@ -62,6 +62,10 @@ impl Distributor {
         }
     }
 
+    pub(crate) fn admission(&self) -> Admission {
+        self.shared.clone()
+    }
+
     pub(crate) fn is_full(&self) -> bool {
         self.shared.open.load(Ordering::Relaxed) >= self.max_connections
     }

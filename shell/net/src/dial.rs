@@ -2,14 +2,15 @@
 //! files block.
 
 use crate::connection::{Slot, Socket};
+use crate::handshake::NODE_PREAMBLE;
 use crate::mailbox::{Mailbox, Post};
 use crate::transport::{Tcp, Transport, endpoint, is_transient};
 use mio::{Events, Interest, Poll, Token};
-use packhorse_broker::{DialTls, Endpoint, HostPort};
+use packhorse_broker::{DialTls, Encryption, Endpoint, HostPort};
 use packhorse_tls::rustls::pki_types::ServerName;
 use packhorse_tls::rustls::{ClientConfig, ClientConnection};
-use packhorse_tls::{ClientOptions, Session, explain, server_name};
-use std::io::{self, ErrorKind};
+use packhorse_tls::{ClientOptions, Session, explain, peers, server_name};
+use std::io::{self, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -33,13 +34,16 @@ pub(crate) fn start(
     token: u64,
     address: HostPort,
     tls: Option<Box<DialTls>>,
+    encryption: Encryption,
     slot: Result<Slot, String>,
     mailbox: Arc<Mailbox>,
 ) {
     let finish = move |result| mailbox.post(Post::Dialed(Box::new(Dialed { token, result })));
     let fail = finish.clone();
     let attempt = move || {
-        let result = catch_unwind(AssertUnwindSafe(|| dial(&address, tls.as_deref(), slot?)));
+        let result = catch_unwind(AssertUnwindSafe(|| {
+            dial(&address, tls.as_deref(), encryption, slot?)
+        }));
         finish(
             result
                 .unwrap_or_else(|_| Err("an internal error ended the attempt; see the log".into())),
@@ -57,6 +61,7 @@ pub(crate) fn start(
 fn dial(
     HostPort { host, port, .. }: &HostPort,
     tls: Option<&DialTls>,
+    encryption: Encryption,
     slot: Slot,
 ) -> Result<Socket, String> {
     let tls = tls
@@ -70,7 +75,7 @@ fn dial(
     let timeout = (TIMEOUT / addresses.len().max(1) as u32).max(MIN_TIMEOUT);
     let mut failures = Vec::new();
     for address in addresses {
-        match connect(address, tls.clone(), timeout) {
+        match connect(address, tls.clone(), encryption, timeout) {
             Ok((transport, endpoint)) => {
                 return Ok(Socket {
                     transport,
@@ -96,10 +101,42 @@ fn load(files: &DialTls, host: &str) -> Result<Tls, packhorse_tls::Error> {
 
 fn connect(
     address: SocketAddr,
-    tls: Option<Tls>,
+    mut tls: Option<Tls>,
+    encryption: Encryption,
     timeout: Duration,
 ) -> io::Result<(Transport, Endpoint)> {
     let deadline = Instant::now() + timeout;
+    let (mut stream, mut endpoint) = open(address, timeout)?;
+
+    let mut needs_binding = false;
+    if tls.is_none() && encryption.is_required(endpoint.loopback) {
+        if ask_for_node_tls(&mut stream, timeout)? {
+            let config = peers::connector().map_err(io::Error::other)?;
+            tls = Some((config, ServerName::from(address.ip())));
+            needs_binding = true;
+        } else {
+            // The login proves nothing on a plain connection, but it finds out what the peer is.
+            (stream, endpoint) = open(address, timeout)?;
+        }
+    }
+
+    stream.set_nonblocking(true)?;
+    let mut stream = mio::net::TcpStream::from_std(stream);
+    let Some(tls) = tls else {
+        return Ok((Transport::Tcp(Tcp::new(stream)), endpoint));
+    };
+
+    let session = handshake(&mut stream, tls, deadline)?;
+    if needs_binding {
+        endpoint.binding = Some(Box::new(session.binding()?));
+    }
+    Ok((
+        Transport::Tls(Tcp::new(stream), Box::new(session)),
+        endpoint,
+    ))
+}
+
+fn open(address: SocketAddr, timeout: Duration) -> io::Result<(TcpStream, Endpoint)> {
     let stream = TcpStream::connect_timeout(&address, timeout)?;
     let local = stream.local_addr()?;
 
@@ -109,17 +146,25 @@ fn connect(
         socket2::SockRef::from(&stream).set_linger(Some(Duration::ZERO))?;
         return Err(ErrorKind::ConnectionRefused.into());
     }
+    Ok((stream, endpoint(address, local)))
+}
 
-    stream.set_nonblocking(true)?;
-    let mut stream = mio::net::TcpStream::from_std(stream);
-    let transport = match tls {
-        Some(tls) => {
-            let session = handshake(&mut stream, tls, deadline)?;
-            Transport::Tls(Tcp::new(stream), Box::new(session))
-        }
-        None => Transport::Tcp(Tcp::new(stream)),
+/// Returns whether the peer agrees to TLS without certificates. A broker that is in no cluster, or is
+/// too old, answers with the header of its protocol instead.
+fn ask_for_node_tls(stream: &mut TcpStream, timeout: Duration) -> io::Result<bool> {
+    stream.set_read_timeout(Some(timeout))?;
+    stream.write_all(&NODE_PREAMBLE)?;
+
+    let mut answer = [0; NODE_PREAMBLE.len()];
+    let Err(error) = stream.read_exact(&mut answer) else {
+        return Ok(answer == NODE_PREAMBLE);
     };
-    Ok((transport, endpoint(address, local)))
+    let text = match error.kind() {
+        ErrorKind::WouldBlock => "the TLS handshake timed out",
+        ErrorKind::UnexpectedEof => "the peer closed the connection",
+        _ => return Err(error),
+    };
+    Err(io::Error::other(text))
 }
 
 fn handshake(

@@ -7,13 +7,17 @@ use crate::transport::{Tcp, Transport, WebSocket};
 use crate::upgrade::{WebSocketOptions, upgrade};
 use packhorse_broker::{Endpoint, GREETING_BYTES, Greeting, Protocol, Security};
 use packhorse_tls::rustls::ServerConnection;
-use packhorse_tls::{Session, SharedServerTls, explain, peer_identity};
+use packhorse_tls::{Session, SharedServerTls, explain, peer_identity, peers};
 use std::io::{self, IoSlice, Read, Write};
 use std::sync::Arc;
 
 /// Maximum input during a TLS handshake. A hello and a long certificate chain need about half of
 /// it.
 const MAX_TLS_BYTES: usize = 24 << 10;
+
+/// With these bytes a node of the cluster asks a plain listener for TLS without certificates. The
+/// listener agrees by echoing them.
+pub(crate) const NODE_PREAMBLE: [u8; 8] = *b"phNODE\x00\x01";
 
 /// What a listener runs between TCP and the protocol.
 #[derive(Clone, Default)]
@@ -35,6 +39,14 @@ pub struct Layers {
     pub detect_protocol: Option<Arc<WebSocketOptions>>,
 }
 
+impl Layers {
+    /// Returns whether these layers let AMQP through without TLS or WebSocket.
+    fn serves_plain_amqp(&self) -> bool {
+        let is_amqp = self.protocol == Protocol::Amqp10 && self.websocket.is_none();
+        self.tls.is_none() && (is_amqp || self.detect_protocol.is_some())
+    }
+}
+
 pub(crate) struct Handshake {
     pub(crate) transport: Transport,
     pub(crate) endpoint: Endpoint,
@@ -47,12 +59,20 @@ pub(crate) struct Handshake {
     /// client uses.
     layers: Layers,
     may_send_proxy_header: bool,
+    may_send_node_preamble: bool,
+    /// The TLS of a peer that has sent [`NODE_PREAMBLE`]. It joins the transport when it is complete.
+    node_session: Option<Box<Session>>,
     tls_bytes: usize,
     request: Vec<u8>,
 }
 
 impl Handshake {
-    pub(crate) fn new(incoming: Incoming, slot: Slot, layers: Layers) -> io::Result<Handshake> {
+    pub(crate) fn new(
+        incoming: Incoming,
+        slot: Slot,
+        layers: Layers,
+        is_clustered: bool,
+    ) -> io::Result<Handshake> {
         let Incoming {
             tcp,
             endpoint,
@@ -76,8 +96,10 @@ impl Handshake {
             listener,
             foreign: None,
             slot,
-            layers,
             may_send_proxy_header,
+            may_send_node_preamble: is_clustered && layers.serves_plain_amqp(),
+            node_session: None,
+            layers,
             tls_bytes: 0,
             request: Vec::new(),
         })
@@ -87,6 +109,7 @@ impl Handshake {
     /// complete.
     pub(crate) fn advance(&mut self) -> io::Result<()> {
         self.read_proxy_header()?;
+        self.advance_node_tls()?;
         self.advance_tls()?;
         self.detect_protocol()?;
         self.upgrade_to_websocket()
@@ -98,6 +121,30 @@ impl Handshake {
         {
             proxy::read_header(tcp, &mut self.endpoint)?;
             self.may_send_proxy_header = false;
+        }
+        Ok(())
+    }
+
+    fn advance_node_tls(&mut self) -> io::Result<()> {
+        let Transport::Tcp(tcp) = &mut self.transport else {
+            return Ok(());
+        };
+
+        if self.may_send_node_preamble && echo_preamble(tcp, NODE_PREAMBLE)? {
+            let config = peers::acceptor().map_err(io::Error::other)?;
+            let connection = ServerConnection::new(config).map_err(io::Error::other)?;
+            self.node_session = Some(Box::new(Session::new(connection)));
+            // Nodes speak AMQP directly, whatever else the listener serves.
+            self.layers = Layers::default();
+        }
+        self.may_send_node_preamble = false;
+
+        if let Some(session) = &mut self.node_session {
+            session.handshake(&mut Metered {
+                tcp,
+                received: &mut self.tls_bytes,
+            })?;
+            self.endpoint.binding = Some(Box::new(session.binding()?));
         }
         Ok(())
     }
@@ -214,6 +261,7 @@ impl Handshake {
             slot,
             layers,
             request,
+            node_session,
             ..
         } = self;
 
@@ -222,6 +270,12 @@ impl Handshake {
             _ => Security::default(),
         };
         security.protocol = layers.protocol;
+
+        // This TLS has not authenticated the broker, so `security` must not admit passwords for it.
+        transport = match (transport, node_session) {
+            (Transport::Tcp(tcp), Some(session)) => Transport::Tls(tcp, session),
+            (transport, _) => transport,
+        };
 
         if let Some(options) = layers.websocket {
             security.websocket = true;
@@ -249,19 +303,20 @@ fn protocol_of(start: &[u8]) -> Protocol {
     }
 }
 
-/// Consumes and echoes `preamble` if the input starts with it. `WouldBlock` means that this is not
-/// known yet.
-fn echo_preamble(tcp: &mut Tcp, preamble: [u8; 8]) -> io::Result<()> {
+/// Consumes and echoes `preamble` if the input starts with it, and returns whether it does.
+/// `WouldBlock` means that this is not known yet.
+fn echo_preamble(tcp: &mut Tcp, preamble: [u8; 8]) -> io::Result<bool> {
     let mut start = [0; 8];
     let length = tcp.peek(&mut start)?;
     if length == 0 || start[..length] != preamble[..length] {
-        return Ok(());
+        return Ok(false);
     }
     if length < preamble.len() {
         return Err(io::ErrorKind::WouldBlock.into());
     }
     tcp.read_exact(&mut start)?;
-    tcp.write_all(&preamble)
+    tcp.write_all(&preamble)?;
+    Ok(true)
 }
 
 /// A socket that fails after [`MAX_TLS_BYTES`] of input.

@@ -1,6 +1,8 @@
 //! The thread that accepts all but plain AMQP connections, and hands each to a shard once its
 //! handshakes are complete. It also takes the clients that other members of a replica set relay.
 //!
+//! In a cluster, another such thread serves the plain AMQP listeners, where nodes ask for TLS.
+//!
 //! Shards therefore do no public-key cryptography. A burst of connections waits in the listeners'
 //! backlogs.
 
@@ -227,8 +229,9 @@ impl<H: Host> Worker<H> {
         };
 
         self.last_id += 1;
+        let is_clustered = self.host.node_handshakes().is_some();
         // These fail only when the system is out of memory. Dropping the socket closes it.
-        if let Ok(mut handshake) = Handshake::new(incoming, slot, layers)
+        if let Ok(mut handshake) = Handshake::new(incoming, slot, layers, is_clustered)
             && handshake
                 .transport
                 .register(self.poll.registry(), &self.mailbox, Token(self.last_id))

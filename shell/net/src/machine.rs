@@ -1,6 +1,6 @@
 //! The two sides of a loop: the shard that it drives and the process that it runs in.
 
-use crate::{Mailbox, Post};
+use crate::{HandshakeLimits, Mailbox, Post};
 use packhorse_broker::{ConnectionMove, Effect, Forward, Input, Level, LoginCheck, Reply, Verdict};
 use packhorse_catalog::log::LogRequest;
 use packhorse_model::{ConnectionId, Now, ShardId};
@@ -72,6 +72,12 @@ pub trait Host: Send + Sync + 'static {
     /// Returns how many connections the nodes of a cluster may have beyond the limit for clients.
     fn node_connections(&self) -> usize {
         0
+    }
+
+    /// In a cluster, returns the limits for handshakes on the plain AMQP listeners, where other nodes
+    /// may ask for TLS.
+    fn node_handshakes(&self) -> Option<HandshakeLimits> {
+        None
     }
 
     /// Returns whether peers may be served. If not, listeners and connections are closed. Checked

@@ -17,7 +17,7 @@ use crate::dial::{self, Dialed};
 use crate::mailbox::{Accepted, Mailbox, Post, ShardPoll};
 use crate::read_size::MAX_READ_BYTES;
 use crate::transport::{Transport, is_transient};
-use crate::{Host, Machine};
+use crate::{Handshaker, Host, Layers, Machine};
 use mio::event::Event;
 use mio::{Events, Poll, Token};
 use packhorse_broker::{Effect, Endpoint, Input, Lost};
@@ -93,6 +93,8 @@ pub struct Reactor<M, H> {
     host: Arc<H>,
     limits: Limits,
     acceptor: Acceptor,
+    /// Serves the listeners in place of `acceptor`, once the broker is in a cluster.
+    handshaker: Option<Handshaker>,
     distributor: Distributor,
     connections: IdMap<u64, Connection>,
     /// Connections with input, which are read in round-robin order.
@@ -130,6 +132,7 @@ impl<M: Machine, H: Host> Reactor<M, H> {
             host,
             limits,
             acceptor: Acceptor::default(),
+            handshaker: None,
             distributor: Distributor::new(shard_poll.admission, limits.connections),
             connections: IdMap::default(),
             ready: VecDeque::new(),
@@ -287,6 +290,7 @@ impl<M: Machine, H: Host> Reactor<M, H> {
 
         // Writing comes first, because it frees the output capacity that dispatch needs.
         self.write_unblocked();
+        self.pass_listeners_on()?;
         self.accept(now);
 
         let began_us = now.mono_us;
@@ -331,6 +335,29 @@ impl<M: Machine, H: Host> Reactor<M, H> {
             self.write(id);
         }
         self.unblocked = unblocked;
+    }
+
+    /// Gives the listeners to a handshake thread if the broker is in a cluster. A reload can put it
+    /// into one, so this is checked whenever connections wait.
+    fn pass_listeners_on(&mut self) -> io::Result<()> {
+        if self.acceptor.ready
+            && self.acceptor.is_listening()
+            && let Some(limits) = self.host.node_handshakes()
+        {
+            let listeners = self.acceptor.take_listeners(self.poll.registry())?;
+            let listeners = listeners
+                .into_iter()
+                .map(|listener| (listener, Layers::default()));
+            let admission = self.distributor.admission();
+            let host = Arc::clone(&self.host);
+            self.handshaker = Some(Handshaker::start(
+                listeners.collect(),
+                admission,
+                limits,
+                host,
+            )?);
+        }
+        Ok(())
     }
 
     /// Accepts plain TCP connections, and distributes them over the shards.
@@ -426,6 +453,9 @@ impl<M: Machine, H: Host> Reactor<M, H> {
                 Post::Stop => {
                     self.is_stopping = true;
                     self.acceptor.close();
+                    if let Some(handshaker) = self.handshaker.take() {
+                        handshaker.stop();
+                    }
                     self.machine.handle(Input::Stop, now, &mut self.effects);
                 }
                 Post::Exit => {
@@ -678,10 +708,11 @@ impl<M: Machine, H: Host> Reactor<M, H> {
                     token,
                     address,
                     tls,
+                    encryption,
                 } => {
                     let mailbox = Arc::clone(&self.mailboxes[usize::from(self.shard.0)]);
                     let slot = self.distributor.slot(&*self.host);
-                    dial::start(token, address, tls, slot, mailbox);
+                    dial::start(token, address, tls, encryption, slot, mailbox);
                 }
                 Effect::AdminReply { id, reply } => self.host.reply(id, *reply),
                 Effect::Mail { to, mail } => {

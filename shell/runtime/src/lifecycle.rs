@@ -215,6 +215,7 @@ impl Running {
             holder,
             membership: membership.clone(),
             catalog_log,
+            handshake_limits: listeners::handshake_limits(&config.effective, connections.amqp),
             events: sender,
         });
         let shards = shards::spawn::<B>(

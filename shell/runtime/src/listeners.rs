@@ -356,16 +356,28 @@ impl Layered {
             return Ok(None);
         }
 
-        let timeout = Duration::from_millis(settings.number("limits.handshake_timeout_ms"));
-        let limits = HandshakeLimits::new(
-            connections,
-            settings.number("limits.max_handshakes") as usize,
-            timeout,
-        );
+        let limits = handshake_limits(settings, connections);
         Handshaker::start(listeners, admission, limits, host)
             .map(Some)
             .map_err(|error| ExitReason::system("start the handshake thread", &error))
     }
+}
+
+pub(crate) fn handshake_limits(settings: &Effective, connections: usize) -> HandshakeLimits {
+    let handshakes = settings.number("limits.max_handshakes") as usize;
+    let timeout = Duration::from_millis(settings.number("limits.handshake_timeout_ms"));
+    HandshakeLimits::new(connections, handshakes, timeout)
+}
+
+/// Returns the addresses of the optional listeners that serve AMQP 1.0.
+pub(crate) fn layered_amqp_addresses(settings: &Effective) -> Result<Vec<SocketAddr>, Mistake> {
+    let mut addresses = Vec::new();
+    for scheme in configured(settings)? {
+        if scheme.protocol == Protocol::Amqp10 || scheme.detects_protocol {
+            addresses.extend(scheme.addresses(settings)?);
+        }
+    }
+    Ok(addresses)
 }
 
 fn websocket_options(settings: &Effective, protocol: Protocol) -> WebSocketOptions {

@@ -8,7 +8,8 @@ use crate::bridges::BridgeTable;
 use crate::config::invalid;
 use crate::load::{Effective, Mistake};
 use crate::paths;
-use packhorse_broker::{Cluster, DialTls, HostPort, NetworkOptions, Secret};
+use crate::secret::check_strength;
+use packhorse_broker::{Cluster, DialTls, Encryption, HostPort, NetworkOptions, Secret};
 use packhorse_http::PeerUrl;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
@@ -91,9 +92,11 @@ pub(crate) fn cluster(
         name => name,
     };
 
-    let secret = cluster_secret(effective, has_database)?;
-
     let advertised = node_url(effective.text("cluster.advertise"));
+    let secret = cluster_secret(effective, has_database)?;
+    let is_local = is_on_loopback(effective, listeners, seeds.iter().chain(&advertised))?;
+    check_strength("cluster.secret", &secret, "node", is_local)?;
+
     let file = |name| effective.optional_text(name).map(String::from);
     let files = DialTls {
         ca_file: file("cluster.ca_file"),
@@ -105,6 +108,11 @@ pub(crate) fn cluster(
         || seeds.iter().chain(&advertised).any(|url| url.tls);
 
     let mut cluster = Cluster::new(name, Secret::new(secret));
+    cluster.encryption = if effective.flag("cluster.always_tls") {
+        Encryption::Always
+    } else {
+        Encryption::BeyondLoopback
+    };
     if tls {
         let loaded = load_tls(files).map_err(|why| Mistake(format!("[cluster]: {why}")))?;
         cluster.tls = Some(loaded);
@@ -147,6 +155,21 @@ fn cluster_secret(effective: &Effective, has_database: bool) -> Result<String, M
         return Err(invalid(effective, "cluster.name", rule));
     }
     Ok(secret)
+}
+
+/// Returns whether `nodes`, and all listeners at which a node can log in, are on loopback.
+fn is_on_loopback<'a>(
+    effective: &Effective,
+    listeners: &Reachable,
+    mut nodes: impl Iterator<Item = &'a PeerUrl>,
+) -> Result<bool, Mistake> {
+    let is_local = |node: &PeerUrl| {
+        node.host.eq_ignore_ascii_case("localhost")
+            || node.host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+    };
+    let layered = crate::listeners::layered_amqp_addresses(effective)?;
+    let mut addresses = listeners.plain.iter().chain(&layered);
+    Ok(nodes.all(is_local) && addresses.all(|address| address.ip().is_loopback()))
 }
 
 /// Parses the address of a cluster node. It has no credentials, because nodes log in with the
@@ -215,10 +238,12 @@ mod tests {
             ("[::1]:9", "[::1]:9"),
             ("0.0.0.0:9", ":9"),
         ] {
-            let text =
-                format!("{CLUSTER}secret = 'hunter2'\njoin = 'a, b:7'\nadvertise = '{setting}'");
+            let text = format!(
+                "{CLUSTER}secret = 'hunter2-is-too-short'\njoin = 'a, b:7'\nadvertise = '{setting}'"
+            );
             let cluster = parse(&text).unwrap().cluster.unwrap();
             assert_eq!(cluster.advertise.unwrap().to_string(), expected);
+            assert_eq!(cluster.encryption, Encryption::BeyondLoopback);
             assert_eq!(
                 cluster.seeds,
                 [HostPort::new("a", 5672), HostPort::new("b", 7)]
@@ -229,14 +254,20 @@ mod tests {
     #[test]
     fn secrets_are_read_from_files_as_editors_save_them() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(&file, "\u{feff}hunter2\r\n").unwrap();
+        std::fs::write(&file, "\u{feff}hunter2-is-too-short\r\n").unwrap();
         let path = file.path();
         let text = format!(
             "{CLUSTER}secret_file = {path:?}\n{BRIDGE}peer = 'u@h'\npassword_file = {path:?}"
         );
         let options = parse(&text).unwrap();
-        assert_eq!(options.cluster.unwrap().secret, Secret::new("hunter2"));
-        assert_eq!(options.bridges[0].password, Some(Secret::new("hunter2")));
+        assert_eq!(
+            options.cluster.unwrap().secret,
+            Secret::new("hunter2-is-too-short")
+        );
+        assert_eq!(
+            options.bridges[0].password,
+            Some(Secret::new("hunter2-is-too-short"))
+        );
     }
 
     #[test]
@@ -260,6 +291,12 @@ mod tests {
                 "p.toml:2: cluster.name = \"c\": needs the same secret",
             ),
             (CLUSTER, "secret = hunter2", "p.toml:3: "),
+            (CLUSTER, "secret = 'hunter2'", "at least 16 bytes, got 7"),
+            (
+                CLUSTER,
+                "secret = 'replace-this-with-a-long-random-string'",
+                "must not be the manual's example",
+            ),
             (
                 CLUSTER,
                 "secret = ['hunter2']",

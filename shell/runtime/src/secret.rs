@@ -8,6 +8,9 @@ use std::path::Path;
 
 /// What is shown in place of a secret.
 pub(crate) const HIDDEN: &str = "(hidden)";
+const MIN_SHARED_SECRET_BYTES: usize = 16;
+/// The shared secret of the manual's examples.
+const EXAMPLE_SECRET: &str = "replace-this-with-a-long-random-string";
 
 /// The value of a [`Kind::Secret`] setting.
 #[derive(Clone, PartialEq, Eq, serde::Deserialize, serde::Serialize)]
@@ -37,6 +40,28 @@ impl Effective {
                 .map_err(|why| Mistake(format!("{file_origin}: {file_setting}: {why}"))),
         }
     }
+}
+
+/// Refuses a weak secret for a replica set or a cluster. `peer` is what errors call one of its brokers.
+pub(crate) fn check_strength(
+    setting: &str,
+    secret: &str,
+    peer: &str,
+    is_on_loopback: bool,
+) -> Result<(), Mistake> {
+    let advice = "generate one with `openssl rand -base64 32`";
+    if secret.len() < MIN_SHARED_SECRET_BYTES {
+        return Err(Mistake(format!(
+            "{setting} must have at least {MIN_SHARED_SECRET_BYTES} bytes, got {}; {advice}",
+            secret.len()
+        )));
+    }
+    if secret.trim() == EXAMPLE_SECRET && !is_on_loopback {
+        return Err(Mistake(format!(
+            "{setting} must not be the manual's example if a {peer} is beyond loopback; {advice}"
+        )));
+    }
+    Ok(())
 }
 
 /// Reads a secret from a file, without the byte order mark and the line ending that editors add.

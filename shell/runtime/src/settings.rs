@@ -211,9 +211,10 @@ pub const SETTINGS: &[Setting] = settings! {
     "cluster.name", Kind::Text, text(""), "Name of the cluster that this node belongs to; empty for none";
     "cluster.join", Kind::Nodes, Value::List(Vec::new()), "AMQP addresses of nodes to contact first; the list may include this node";
     "cluster.advertise", Kind::Node, text(""), "Address at which other nodes, and clients that fail over, reach this one; empty for that of the AMQP listener";
-    "cluster.secret", Kind::Secret, text(""), "Secret that all nodes share; it is never sent or shown";
+    "cluster.secret", Kind::Secret, text(""), "Secret of at least 16 bytes that all nodes share; it is never sent or shown";
     "cluster.secret_file", Kind::Text, text(""), "File that holds the secret, instead of cluster.secret";
-    "cluster.tls", Kind::Flag, Value::Flag(false), "Connect to other nodes with TLS; implied by an amqps:// address and by cluster.ca_file";
+    "cluster.always_tls", Kind::Flag, Value::Flag(false), "Use TLS between nodes on loopback too";
+    "cluster.tls", Kind::Flag, Value::Flag(false), "Connect to the TLS listeners of other nodes, and check their certificates; implied by an amqps:// address and by cluster.ca_file";
     "cluster.ca_file", Kind::Text, text(""), "Authorities that sign the certificates of the nodes; empty for those of the system";
     "cluster.cert_file", Kind::Text, text(""), "Client certificate, for nodes whose listeners require one";
     "cluster.key_file", Kind::Text, text(""), "Key of cluster.cert_file";

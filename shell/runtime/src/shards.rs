@@ -18,7 +18,7 @@ use packhorse_broker::{
 use packhorse_catalog::log::LogRequest;
 use packhorse_http::Gateway;
 use packhorse_model::{ConnectionId, Now, Seed, ShardId};
-use packhorse_net::{Host, Limits, Mailbox, Post, Reactor, ShardPoll};
+use packhorse_net::{HandshakeLimits, Host, Limits, Mailbox, Post, Reactor, ShardPoll};
 use packhorse_store::Store;
 use std::io;
 use std::os::fd::BorrowedFd;
@@ -56,6 +56,7 @@ pub(crate) struct Process {
     pub(crate) holder: Option<Arc<Holder>>,
     pub(crate) membership: Option<Arc<Membership>>,
     pub(crate) catalog_log: LogRequests,
+    pub(crate) handshake_limits: HandshakeLimits,
 }
 
 impl Process {
@@ -116,6 +117,10 @@ impl Host for Process {
         } else {
             0
         }
+    }
+
+    fn node_handshakes(&self) -> Option<HandshakeLimits> {
+        self.network.is_clustered().then_some(self.handshake_limits)
     }
 
     fn may_serve(&self) -> bool {

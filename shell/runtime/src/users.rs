@@ -32,8 +32,6 @@ use std::time::Duration;
 
 /// How often the broker looks for offline changes to the users file.
 const WATCH_INTERVAL: Duration = Duration::from_millis(250);
-/// A shorter cluster secret causes a warning.
-const MIN_SECRET_BYTES: usize = 16;
 
 const NEEDS_USER: &str = "listening beyond loopback needs a configured user";
 const SET_PASSWORD: &str =
@@ -202,7 +200,7 @@ pub(crate) fn start(
     if database.is_some() {
         accounts.require_replica();
     }
-    warn_of_doubtful_setup(settings, &accounts, &file, database.is_some());
+    warn_of_doubtful_setup(&accounts, &file, database.is_some());
 
     let checker = start_checker(settings, &accounts)?;
     Ok((accounts, checker))
@@ -229,12 +227,7 @@ fn exit(error: Error) -> ExitReason {
     }
 }
 
-fn warn_of_doubtful_setup(
-    settings: &Effective,
-    accounts: &Accounts,
-    file: &UsersFile,
-    has_database: bool,
-) {
+fn warn_of_doubtful_setup(accounts: &Accounts, file: &UsersFile, has_database: bool) {
     if has_database && accounts.access().is_open() && file.version().is_some() {
         tracing::warn!(
             "{} is ignored; add users with `packhorse user add NAME --store URL`",
@@ -244,15 +237,6 @@ fn warn_of_doubtful_setup(
         tracing::warn!(
             "{} has no users, so nobody can log in; add one, or delete the file and restart",
             file.path().display()
-        );
-    }
-
-    if settings
-        .secret("cluster.secret")
-        .is_ok_and(|secret| (1..MIN_SECRET_BYTES).contains(&secret.len()))
-    {
-        tracing::warn!(
-            "cluster.secret has fewer than {MIN_SECRET_BYTES} bytes; generate one with `openssl rand -base64 32`"
         );
     }
 }

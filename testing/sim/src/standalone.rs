@@ -81,6 +81,7 @@ impl Standalone {
                 peer: format!("client:{number}"),
                 local: "broker:5672".into(),
                 loopback: true,
+                binding: None,
             };
             self.connections.insert(number, (shard, Interest::Reading));
             self.run(

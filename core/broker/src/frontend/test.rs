@@ -141,6 +141,7 @@ impl Connection {
             peer: "test".into(),
             local: String::new(),
             loopback: true,
+            binding: None,
         };
         let options = Connection::session_options(broker.config());
         let mut session = Session::new(broker, origin, &endpoint, &Security::default(), 0, options);

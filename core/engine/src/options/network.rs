@@ -271,6 +271,29 @@ impl Bridge {
     }
 }
 
+/// Which connections between nodes must be encrypted. Without [`Cluster::tls`], the shell uses TLS
+/// without certificates for them, and reports its [`binding`](crate::io::Endpoint::binding).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Encryption {
+    /// None.
+    Optional,
+    /// Those that leave the machine.
+    BeyondLoopback,
+    /// All.
+    Always,
+}
+
+impl Encryption {
+    /// Returns whether a connection must be encrypted.
+    pub fn is_required(self, is_loopback: bool) -> bool {
+        match self {
+            Encryption::Optional => false,
+            Encryption::BeyondLoopback => !is_loopback,
+            Encryption::Always => true,
+        }
+    }
+}
+
 /// This node's membership of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cluster {
@@ -278,6 +301,10 @@ pub struct Cluster {
     pub name: String,
     /// The shared secret, which must be the same on all nodes. It is never sent.
     pub secret: Secret,
+    /// The key for logins, which the shell derives from the secret. `None` means the secret itself.
+    pub key: Option<Secret>,
+    /// Which connections to and from other nodes must be encrypted.
+    pub encryption: Encryption,
     /// The nodes to contact in order to join. The list may include this node. A node starts the
     /// cluster alone only if it is the first in the list.
     pub seeds: Vec<HostPort>,
@@ -287,7 +314,7 @@ pub struct Cluster {
     /// The address at which other nodes reach this one. If the host is empty, they use the address
     /// that this node connects from. With `None`, they wait for this node to dial.
     pub advertise: Option<HostPort>,
-    /// The TLS settings for connections to other nodes. `None` means plain TCP.
+    /// The TLS settings for connections to other nodes. With `None`, they go to plain listeners.
     pub tls: Option<DialTls>,
     /// Whether this node sends messages to consumers on other nodes.
     pub redistribute: bool,
@@ -310,6 +337,8 @@ impl Cluster {
         Cluster {
             name: name.into(),
             secret,
+            key: None,
+            encryption: Encryption::Optional,
             seeds: Vec::new(),
             discovered: Vec::new(),
             advertise: None,

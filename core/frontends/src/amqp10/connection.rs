@@ -22,7 +22,8 @@ use packhorse_sasl::Mechanism;
 use packhorse_session::frontend::{Closing, Frontend, Unwritten};
 use packhorse_session::links::{self, Broker, Settling};
 use packhorse_session::session::{
-    Introduction, Notice, Pause, Session, SessionOptions, Status, Turn, TxnEvent, earliest,
+    Introduction, Notice, Pause, PeerLogin, Session, SessionOptions, Status, Turn, TxnEvent,
+    earliest,
 };
 
 /// Timeouts of a connection that this broker dials.
@@ -144,9 +145,12 @@ impl Connection {
 
         session.peer.user = Principal::System;
         let engine = engine::Connection::client(client, broker.env().mono_ms);
+        let login = PeerLogin::dialed(&endpoint);
         let mut connection =
             Connection::with_engine(session, endpoint, &Security::default(), engine, limits);
-        connection.remote.get_or_insert_default().dialing = Some(Dialing { token, plan });
+        let remote = connection.remote.get_or_insert_default();
+        remote.login = login;
+        remote.dialing = Some(Dialing { token, plan });
         connection
     }
 

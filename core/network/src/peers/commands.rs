@@ -207,7 +207,13 @@ impl Peers {
         // Sessions to other nodes were established with these settings, and end if one changes.
         let identity = |options: &NetworkOptions| {
             let cluster = options.cluster.clone()?;
-            Some((cluster.name, cluster.secret, cluster.advertise, cluster.tls))
+            Some((
+                cluster.name,
+                cluster.secret,
+                cluster.advertise,
+                cluster.tls,
+                cluster.encryption,
+            ))
         };
         if identity(&options) != identity(&cx.network) {
             for session in self.select(&|connection| connection.is_node()) {

@@ -4,7 +4,7 @@ use packhorse_engine::command::Stall;
 use packhorse_engine::context::Context;
 use packhorse_engine::io::{Effect, Level};
 use packhorse_engine::mail::DialPlan;
-use packhorse_engine::options::{BridgeProtocol, HostPort};
+use packhorse_engine::options::{BridgeProtocol, Encryption, HostPort};
 use packhorse_model::{BrokerId, SortedMap};
 use std::fmt;
 
@@ -175,9 +175,9 @@ impl Dials {
                 continue;
             }
 
-            let tls = match &dial.plan {
-                DialPlan::Bridge(bridge) => bridge.tls.clone(),
-                DialPlan::Node(_, cluster) => cluster.tls.clone(),
+            let (tls, encryption) = match &dial.plan {
+                DialPlan::Bridge(bridge) => (bridge.tls.clone(), Encryption::Optional),
+                DialPlan::Node(_, cluster) => (cluster.tls.clone(), cluster.encryption),
             };
             self.last_token += 1;
             dial.token = Some(self.last_token);
@@ -185,6 +185,7 @@ impl Dials {
                 token: self.last_token,
                 address: dial.address().clone(),
                 tls: tls.map(Box::new),
+                encryption,
             });
         }
         next

@@ -4,6 +4,7 @@
 mod renewal;
 
 use super::login::refusal;
+use super::node_login::Protection;
 use super::{LoginStep, MessageAddresses, Notice, PeerLogin, Session, clip, earliest};
 use crate::cluster::client_ids::{claim_name, claimed_id, is_generated};
 use crate::links::{Broker, XaMode};
@@ -210,7 +211,12 @@ impl Session {
             }
             Credentials::Response(response) => login.continue_login(broker, response),
             Credentials::NodeIntroduction(node, introduction) => {
-                node.challenge_node(broker, introduction)
+                let protection = Protection {
+                    is_loopback: login.channel.loopback,
+                    has_tls_listener: login.channel.encrypted,
+                    binding: login.binding.clone(),
+                };
+                node.challenge_node(broker, introduction, protection)
             }
             Credentials::NodeProof(node, proof) => {
                 Ok(login.throttle_node_login(broker, node.check_node(proof)))

@@ -21,6 +21,8 @@ const MAX_WAITING_REQUESTS: usize = 10_000;
 pub(super) struct Login {
     connection: ConnectionId,
     pub(super) channel: Channel,
+    /// See [`Endpoint::binding`](packhorse_engine::io::Endpoint::binding).
+    pub(super) binding: Option<Box<[u8; 32]>>,
     pub(super) secret: u64,
     state: State,
     /// The password that the user had when the login was accepted.
@@ -64,6 +66,7 @@ impl Login {
         Login {
             connection,
             channel,
+            binding: None,
             secret,
             state: State::Idle,
             password: None,

@@ -1,13 +1,13 @@
 //! The login between nodes of a cluster: each proves that it knows the secret, which is never sent.
 //!
-//! Both sides introduce themselves with a fresh nonce. A proof is an HMAC over both introductions
-//! and the prover's role, so it is valid on no other connection and in no other direction. A node
-//! refuses a peer that claims the node's own broker id.
+//! Both sides introduce themselves with a fresh nonce. A proof is an HMAC over both introductions,
+//! the prover's role and the binding of the TLS session, so it is valid on no other connection and in
+//! no other direction. A node refuses a peer that claims the node's own broker id.
 
 use crate::links::Broker;
 use packhorse_engine::command::Stall;
 use packhorse_engine::options::Secret;
-use packhorse_lane::wire::Wire;
+use packhorse_lane::wire::{MIN_NODE_VERSION, Trailing, VERSION, Wire};
 use packhorse_lane::wire_struct;
 use packhorse_model::{BrokerId, QueueName};
 use packhorse_sasl::scram::{Key, hmac, keys_equal};
@@ -18,13 +18,34 @@ wire_struct! {
         broker: BrokerId,
         incarnation: u64,
         nonce: [u8; 16],
+        /// The version of the lane protocol. Nodes of 0.3.0 and earlier omit it.
+        version: Trailing<u16>,
+        /// The sender requires encryption on this connection, which has none.
+        lacks_tls: Trailing<bool>,
     }
+}
+
+impl Introduction {
+    fn is_outdated(&self) -> bool {
+        self.version.0 < MIN_NODE_VERSION
+    }
+}
+
+/// What protects a connection between nodes.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Protection {
+    pub(super) is_loopback: bool,
+    /// The connection has come in through a TLS listener.
+    pub(super) has_tls_listener: bool,
+    pub(super) binding: Option<Box<[u8; 32]>>,
 }
 
 /// One side of a login between nodes. The side that dials proves itself first.
 #[derive(Debug)]
 pub struct NodeLogin {
     secret: Secret,
+    key: Secret,
+    binding: Option<Box<[u8; 32]>>,
     dials: bool,
     own: Introduction,
     peer: Option<Introduction>,
@@ -36,19 +57,35 @@ impl NodeLogin {
 
     /// Begins a login, as the side that `dials` or as the other. Returns `None` unless this broker
     /// is in a cluster.
-    pub(super) fn new(broker: &mut Broker<'_>, dials: bool) -> Option<NodeLogin> {
+    pub(super) fn new(
+        broker: &mut Broker<'_>,
+        dials: bool,
+        protection: Protection,
+    ) -> Option<NodeLogin> {
         let nonce = broker.nonce();
         let env = broker.env();
         let cluster = env.network.cluster.as_ref()?;
+
+        let has_certificate = if dials {
+            cluster.tls.is_some()
+        } else {
+            protection.has_tls_listener
+        };
+        let is_encrypted = has_certificate || protection.binding.is_some();
+        let lacks_tls = !is_encrypted && cluster.encryption.is_required(protection.is_loopback);
         let own = Introduction {
             cluster: QueueName::new(&cluster.name).ok()?,
             broker: env.id,
             incarnation: env.incarnation,
             nonce,
+            version: Trailing(VERSION),
+            lacks_tls: Trailing(lacks_tls),
         };
 
         Some(NodeLogin {
             secret: cluster.secret.clone(),
+            key: cluster.key.as_ref().unwrap_or(&cluster.secret).clone(),
+            binding: protection.binding,
             dials,
             own,
             peer: None,
@@ -105,18 +142,42 @@ impl NodeLogin {
                 );
                 Err(Stall::new("wrong-cluster", text))
             }
+            Some(peer) if peer.is_outdated() && self.dials => {
+                let text = format!(
+                    "the peer runs version 0.3.0 or earlier, which cannot share a cluster with this version; {}",
+                    Stall::UPGRADE_STEP
+                );
+                Err(Stall::new("node-outdated", text))
+            }
+            // Such a caller is refused at its `Hello`, because a failed login cannot tell it why.
+            Some(peer) if peer.is_outdated() => Ok(peer),
+            Some(peer) if peer.lacks_tls.0 || self.own.lacks_tls.0 => Err(Stall::new(
+                "login-refused",
+                "the connection between the nodes must be encrypted; if it passes through a proxy on \
+                 loopback, set cluster.always_tls on every node",
+            )),
             Some(peer) => Ok(peer),
         }
     }
 
     fn sign(&self, prover_dials: bool, prover: &Introduction, verifier: &Introduction) -> Key {
-        let message = [
-            (NodeLogin::MECHANISM, prover_dials).encode(),
-            prover.encode(),
-            verifier.encode(),
-        ]
-        .concat();
-        hmac(self.secret.expose().as_bytes(), &message)
+        let role = (NodeLogin::MECHANISM, prover_dials).encode();
+
+        if prover.is_outdated() || verifier.is_outdated() {
+            let [prover, verifier] = [prover, verifier].map(|introduction| Introduction {
+                version: Trailing::default(),
+                lacks_tls: Trailing::default(),
+                ..introduction.clone()
+            });
+            let message = [role, prover.encode(), verifier.encode()].concat();
+            return hmac(self.secret.expose().as_bytes(), &message);
+        }
+
+        let mut message = [role, prover.encode(), verifier.encode()].concat();
+        if let Some(binding) = &self.binding {
+            message.extend_from_slice(binding.as_slice());
+        }
+        hmac(self.key.expose().as_bytes(), &message)
     }
 }
 
@@ -132,9 +193,13 @@ mod tests {
             broker,
             incarnation: 1,
             nonce: [nonce; 16],
+            version: Trailing(VERSION),
+            lacks_tls: Trailing(false),
         };
         NodeLogin {
             secret: Secret::new(secret),
+            key: Secret::new(format!("key of {secret}")),
+            binding: None,
             dials,
             own,
             peer: None,
@@ -172,6 +237,42 @@ mod tests {
                 "{what}"
             );
         }
+    }
+
+    #[test]
+    fn a_proof_is_valid_for_one_tls_session() {
+        for (binding, is_valid) in [(Some([1; 32]), true), (Some([2; 32]), false), (None, false)] {
+            let (mut dialer, mut acceptor) =
+                introduce(side(1, 1, "s", true), side(2, 2, "s", false));
+            dialer.binding = Some(Box::new([1; 32]));
+            acceptor.binding = binding.map(Box::new);
+            assert_eq!(acceptor.verify(&dialer.proof().unwrap()).is_ok(), is_valid);
+        }
+    }
+
+    #[test]
+    fn nothing_is_proved_if_either_end_misses_encryption() {
+        for lacks_tls in [[true, false], [false, true]] {
+            let (mut dialer, mut acceptor) = (side(1, 1, "s", true), side(2, 2, "s", false));
+            [dialer.own.lacks_tls, acceptor.own.lacks_tls] = lacks_tls.map(Trailing);
+
+            let (dialer, acceptor) = introduce(dialer, acceptor);
+            assert_eq!(dialer.proof().unwrap_err().code, "login-refused");
+            assert_eq!(acceptor.verify(&[0; 32]).unwrap_err().code, "login-refused");
+        }
+    }
+
+    #[test]
+    fn a_dialer_proves_nothing_to_an_outdated_node() {
+        let mut outdated = side(2, 2, "s", false);
+        outdated.own.version = Trailing::default();
+
+        let stall = introduce(side(1, 1, "s", true), outdated)
+            .0
+            .proof()
+            .unwrap_err();
+        assert_eq!(stall.code, "node-outdated");
+        assert!(stall.text.ends_with(Stall::UPGRADE_STEP));
     }
 
     #[test]

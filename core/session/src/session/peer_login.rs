@@ -2,10 +2,12 @@
 //! nodes.
 
 use super::login::refusal;
+use super::node_login::Protection;
 use super::{LoginStep, NodeLogin};
 use crate::links::Broker;
 use packhorse_engine::command::Stall;
 use packhorse_engine::error::Error;
+use packhorse_engine::io::Endpoint;
 use packhorse_engine::mail::{DialPlan, Principal};
 use packhorse_engine::options::{Bridge, BridgeProtocol};
 use packhorse_model::BrokerId;
@@ -43,11 +45,26 @@ pub enum DialReply {
 pub struct PeerLogin {
     node: Option<NodeLogin>,
     bridge: Option<Negotiator>,
+    /// Set on a connection that this broker has dialed.
+    protection: Protection,
     /// The node that has proved that it knows the cluster's secret.
     pub member: Option<BrokerId>,
 }
 
 impl PeerLogin {
+    /// Returns the login for a connection that this broker has dialed.
+    pub fn dialed(endpoint: &Endpoint) -> PeerLogin {
+        let protection = Protection {
+            is_loopback: endpoint.loopback,
+            has_tls_listener: false,
+            binding: endpoint.binding.clone(),
+        };
+        PeerLogin {
+            protection,
+            ..PeerLogin::default()
+        }
+    }
+
     /// Takes one step of the login at a broker that this one has dialed.
     pub fn log_in_at_peer(
         &mut self,
@@ -69,7 +86,7 @@ impl PeerLogin {
             }
             (DialStep::Mechanisms(DialPlan::Node(..), offered), node) => {
                 let dials = true;
-                let login = match NodeLogin::new(broker, dials) {
+                let login = match NodeLogin::new(broker, dials, self.protection.clone()) {
                     Some(login) if offered.contains(&NodeLogin::MECHANISM) => login,
                     _ => {
                         let text = "the peer is in no cluster; start it with --cluster";
@@ -117,10 +134,11 @@ impl PeerLogin {
         &mut self,
         broker: &mut Broker<'_>,
         introduction: &[u8],
+        protection: Protection,
     ) -> Result<LoginStep, Error> {
         let dials = false;
-        let mut login =
-            NodeLogin::new(broker, dials).ok_or_else(|| refusal("this broker is in no cluster"))?;
+        let mut login = NodeLogin::new(broker, dials, protection)
+            .ok_or_else(|| refusal("this broker is in no cluster"))?;
         // Send the challenge even to a node that will be refused, such as one of another cluster.
         // It needs this node's introduction to tell its operator what is wrong.
         login.on_introduction(introduction);

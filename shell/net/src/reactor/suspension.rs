@@ -43,6 +43,13 @@ impl<M: Machine, H: Host> Reactor<M, H> {
             self.machine.handle(input, now, &mut self.effects);
         }
 
+        // The handshake thread has to close or reopen the listeners.
+        if is_suspended != self.outages.is_suspended
+            && let Some(handshaker) = &self.handshaker
+        {
+            handshaker.mailbox().wake();
+        }
+
         self.outages.is_suspended = is_suspended;
         self.outages.previous_turn_us = Some(now.mono_us);
     }

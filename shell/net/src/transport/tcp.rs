@@ -199,5 +199,6 @@ pub(crate) fn endpoint(peer: SocketAddr, local: SocketAddr) -> Endpoint {
         peer: peer.to_string(),
         local: local.to_string(),
         loopback,
+        binding: None,
     }
 }

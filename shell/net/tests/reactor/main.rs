@@ -52,6 +52,7 @@ fn dial(arguments: &str) -> Effect {
         token: 7,
         address,
         tls: tls.ca_file.is_some().then(|| tls.into()),
+        encryption: packhorse_broker::Encryption::Optional,
     }
 }
 

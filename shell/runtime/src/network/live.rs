@@ -3,9 +3,14 @@
 use super::{Reachable, options};
 use crate::load::{Effective, Mistake};
 use crate::reload::{Commit, Reloadable};
-use packhorse_broker::{Command, Mail, NetworkCommand, NetworkOptions};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use packhorse_broker::{Command, Mail, NetworkCommand, NetworkOptions, Secret};
 use packhorse_net::{Mailbox, Post};
+use packhorse_tls::peers::{KEY_ITERATIONS, derive_key};
 use std::sync::{Arc, Mutex, MutexGuard};
+
+const KEY_SALT: &[u8] = b"packhorse cluster";
 
 pub(crate) struct Network {
     pub(crate) listeners: Reachable,
@@ -24,15 +29,41 @@ struct State {
     is_draining: bool,
     backup: Option<String>,
     database: Option<String>,
+    /// Kept because the derivation is slow.
+    login_key: Option<LoginKey>,
+}
+
+struct LoginKey {
+    secret: Secret,
+    key: Secret,
 }
 
 impl State {
-    fn options(&self) -> NetworkOptions {
+    fn options(&mut self) -> NetworkOptions {
         let mut options = self.configured.clone();
         options.restore.backup.clone_from(&self.backup);
         options.restore.database.clone_from(&self.database);
         (self.amendment)(&mut options);
+        if let Some(cluster) = &mut options.cluster {
+            cluster.key = Some(self.key_of(&cluster.secret));
+        }
         options
+    }
+
+    fn key_of(&mut self, secret: &Secret) -> Secret {
+        if let Some(known) = &self.login_key
+            && known.secret == *secret
+        {
+            return known.key.clone();
+        }
+
+        let key = derive_key(secret.expose().as_bytes(), KEY_SALT, KEY_ITERATIONS);
+        let key = Secret::new(STANDARD.encode(key));
+        self.login_key = Some(LoginKey {
+            secret: secret.clone(),
+            key: key.clone(),
+        });
+        key
     }
 }
 
@@ -47,6 +78,7 @@ impl Network {
             is_draining: false,
             backup: None,
             database: None,
+            login_key: None,
         };
         Ok(Network {
             listeners,
@@ -108,12 +140,14 @@ impl Network {
     fn change(&self, change: impl FnOnce(&mut State)) {
         let mut state = self.state();
         change(&mut state);
+        // A standby derives its key here, and not when it takes over.
+        let options = state.options();
         if let Some(shard) = &state.shard {
             // Checked options are not refused. The gateway never issues id 0, and so drops the
             // reply.
             shard.post(Post::Admin {
                 id: 0,
-                command: Command::Network(NetworkCommand::Configure(state.options().into())),
+                command: Command::Network(NetworkCommand::Configure(options.into())),
             });
         }
     }

@@ -4,6 +4,7 @@ use crate::bridges::BridgeTable;
 use crate::config::{ServeConfig, invalid};
 use crate::endpoint::Endpoint;
 use crate::load::{Effective, Mistake, Origin};
+use crate::secret::check_strength;
 use crate::value::Kind;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -15,9 +16,6 @@ use std::time::Duration;
 
 const MEMBERS: &str = "replication.members";
 const LISTEN: &str = "replication.listen";
-const MIN_SECRET_BYTES: usize = 16;
-/// The secret of the manual's example.
-const EXAMPLE_SECRET: &str = "replace-this-with-a-long-random-string";
 /// Descriptors for listeners, event loops and the management API's own connections.
 const OTHER_DESCRIPTORS: u64 = 96;
 /// The beginnings of the settings that describe a machine. All others must be equal on all members, so
@@ -103,7 +101,12 @@ fn secret(settings: &Effective) -> Result<String, Mistake> {
                     replication.secret_file or PACKHORSE_REPLICATION__SECRET";
         return Err(invalid(settings, MEMBERS, rule));
     }
-    check_strength(settings, &secret)?;
+    check_strength(
+        "replication.secret",
+        &secret,
+        "member",
+        is_on_loopback(settings)?,
+    )?;
     Ok(secret)
 }
 
@@ -113,24 +116,10 @@ fn previous_secret(settings: &Effective) -> Result<Option<String>, Mistake> {
     Ok(Some(secret).filter(|secret| !secret.is_empty()))
 }
 
-fn check_strength(settings: &Effective, secret: &str) -> Result<(), Mistake> {
-    let advice = "generate one with `openssl rand -base64 32`";
-    if secret.len() < MIN_SECRET_BYTES {
-        return Err(Mistake(format!(
-            "replication.secret must have at least {MIN_SECRET_BYTES} bytes, got {}; {advice}",
-            secret.len()
-        )));
-    }
-
+fn is_on_loopback(settings: &Effective) -> Result<bool, Mistake> {
     let is_local = |member: &MemberAddress| interface_for(member.host_and_port().0).is_loopback();
-    let is_on_loopback = members(settings)?.all().iter().all(is_local)
-        && listen_address(settings)?.ip().is_loopback();
-    if secret.trim() == EXAMPLE_SECRET && !is_on_loopback {
-        return Err(Mistake(format!(
-            "replication.secret must not be the manual's example if a member is beyond loopback; {advice}"
-        )));
-    }
-    Ok(())
+    Ok(members(settings)?.all().iter().all(is_local)
+        && listen_address(settings)?.ip().is_loopback())
 }
 
 pub(super) fn secrets(settings: &Effective) -> Result<Secrets, Mistake> {

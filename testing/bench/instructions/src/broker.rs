@@ -252,6 +252,7 @@ impl World {
             peer: "peer".into(),
             local: "here".into(),
             loopback: true,
+            binding: None,
         };
         let input = Input::Accepted {
             connection: CONNECTION,

@@ -29,7 +29,7 @@ impl Node {
         let link = Link::default();
         let relay = Relay::unconnected(0, &link);
         let line = format!(
-            "--node {name} --cluster bench --set cluster.secret=for-a-benchmark --advertise {}",
+            "--node {name} --cluster bench --set cluster.secret=only-for-a-benchmark --advertise {}",
             relay.address()
         );
         let mut arguments = words(&line);

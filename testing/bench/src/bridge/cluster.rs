@@ -21,7 +21,7 @@ impl Cluster {
         let mut cluster = Cluster::default();
         for name in NAMES {
             let mut arguments = words(&format!(
-                "--node {name} --cluster bench --set cluster.secret=for-a-benchmark"
+                "--node {name} --cluster bench --set cluster.secret=only-for-a-benchmark"
             ));
             if let Some(relay) = cluster.relays.first() {
                 arguments.push(format!("--join={}", relay.address()));

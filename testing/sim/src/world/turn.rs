@@ -34,6 +34,7 @@ fn connection_input(id: usize, stream: &Stream, people: &[Person]) -> Input<'sta
         peer,
         local: "sim:0".into(),
         loopback: true,
+        binding: None,
     };
 
     match stream.remote {

@@ -130,9 +130,12 @@ fn errors_quote_no_part_of_a_long_password_or_a_key() {
 }
 
 #[test]
-fn a_short_cluster_secret_and_a_missing_administrator_cause_warnings() {
+fn a_missing_administrator_causes_a_warning() {
     let dir = tempfile::tempdir().unwrap();
-    let broker = start_with_flags(dir.path(), "--cluster main --set cluster.secret=short");
+    let broker = start_with_flags(
+        dir.path(),
+        "--cluster main --set cluster.secret=a-secret-for-tests",
+    );
     online(
         &broker,
         "admin",
@@ -142,10 +145,5 @@ fn a_short_cluster_secret_and_a_missing_administrator_cause_warnings() {
         ),
     )
     .unwrap();
-    for warning in [
-        "cluster.secret has fewer than 16 bytes",
-        "no user is an administrator",
-    ] {
-        wait_until(|| log(dir.path()).contains(warning));
-    }
+    wait_until(|| log(dir.path()).contains("no user is an administrator"));
 }

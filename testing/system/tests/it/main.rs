@@ -38,6 +38,7 @@ mod messages;
 mod monitoring;
 mod network;
 mod node_life;
+mod node_security;
 mod previews;
 mod publishing;
 mod queue_api;

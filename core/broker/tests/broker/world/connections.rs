@@ -12,6 +12,7 @@ impl World {
             peer: format!("peer:{}", id.0),
             local: "here:5672".into(),
             loopback,
+            binding: None,
         };
         self.feeds[shard].push_back(Feed::Accepted(id, endpoint));
         self.pipes.push(Pipe {

@@ -40,7 +40,7 @@ fn a_wrong_secret_is_reported_and_moves_nothing() {
         .started();
     let mut b = Node::new(dir.path(), "b")
         .member(Some(&a))
-        .with(&["--set=cluster.secret=mistyped"])
+        .with(&["--set=cluster.secret=mistyped-secret-for-tests"])
         .started();
     let sent = a.fill("q", 20);
     b.await_output("cluster status --json", "wrong-secret");
