@@ -35,6 +35,7 @@ cargo xtask bench KIND
   bridge [ARGS…]         B12 beside an Artemis core bridge, then 1,000 and 10,000 bridged queues
   bridge catalog         a cluster with 50,000 definitions: joining, a reconnect and idle CPU time
   bridge changes         declare, bind and delete on three nodes beside RabbitMQ; a leader's kill; memory with a node down
+  bridge capacity        CPU time per message of three nodes against one broker, by where the clients connect
   bridge slow-link       four consumers fetch 37 MB from another node over 20 Mbit/s, beside RabbitMQ
   bridge foreign         checks bridges to and from Artemis, Classic and RabbitMQ
   cluster [ARGS…]        `bridge changes slow-link`, B12 and B2; `--baseline BINARY` compares the last two with another release

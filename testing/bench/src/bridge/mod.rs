@@ -1,5 +1,6 @@
 //! Benchmarks of bridges, and tests of bridges to other brokers.
 
+mod capacity;
 mod catalog;
 mod changes;
 mod client;
@@ -31,6 +32,8 @@ enum Part {
     Catalog,
     /// Declare, bind and delete on three nodes: the rate, the pause after the leader's kill, and memory with a node down
     Changes,
+    /// CPU time per message of three nodes against one broker, with the clients at the home and elsewhere
+    Capacity,
     /// Four consumers fetch 37 MB from another of three nodes over 20 Mbit/s, beside RabbitMQ
     SlowLink,
     /// Push to and pull from Artemis, Classic and RabbitMQ, with a cut and a kill
@@ -88,6 +91,7 @@ pub(crate) fn run(options: &Options) -> Result<(), String> {
         Part::Scale => scale::run(options),
         Part::Catalog => catalog::run(options),
         Part::Changes => changes::run(options),
+        Part::Capacity => capacity::run(options),
         Part::SlowLink => slow_link::run(options),
         Part::Foreign => foreign::run(options),
     })
