@@ -33,6 +33,11 @@ impl Shell<'_> {
             return value.clone();
         }
 
+        if word.contains(',') {
+            let addresses = word.split(',').map(|address| self.translate(address));
+            return Vec::from_iter(addresses).join(",");
+        }
+
         let (host, port) = split_port(word);
         match self.ports.get(port) {
             Some(actual) => format!("{host}{actual}"),
@@ -237,6 +242,12 @@ fn the_replica_set_guide_works() {
 
     let printed = walk(section);
     assert_eq!(printed.lines().last(), Some("hello"), "{printed}");
+}
+
+#[test]
+fn the_guide_to_several_replica_sets_works() {
+    let printed = walk(include_str!("../../../../docs/operations/joined-sets.md"));
+    assert_eq!(printed.lines().last(), Some("two saddles"), "{printed}");
 }
 
 #[test]
