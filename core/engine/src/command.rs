@@ -459,6 +459,10 @@ pub struct QueueReport {
     pub oldest_age_ms: Option<u64>,
     /// The limit that the queue has reached, if any.
     pub full: Option<Limit>,
+    /// The name of the queue's home, if this node knows one.
+    pub home_node: Option<String>,
+    /// Messages that went to other nodes, or `None` if there are no other nodes.
+    pub transferred_total: Option<u64>,
 }
 
 /// Something that an operator should look at.

@@ -30,6 +30,12 @@ pub struct Queue {
     pub full: bool,
     /// The limit that was reached; null if the queue is not full.
     pub full_limit: Option<QueueLimit>,
+    /// The node that is the queue's home now. Absent if it has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub home_node: Option<String>,
+    /// Transfers of messages to other nodes. Absent outside a cluster of several nodes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub transferred_total: Option<u64>,
     /// Messages that have left and are retained. This and the next five fields are absent
     /// if the queue has neither retention nor retained messages, and in the response to a change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -61,8 +67,8 @@ merge_rules!(Queue {
     Flattened(Counts): counts;
     Max: oldest_age_ms, retained_since_ms;
     Any: paused, full;
-    First: full_limit;
-    Sum: retained, retained_bytes, restorable, restorable_bytes, unretained_total;
+    First: full_limit, home_node;
+    Sum: transferred_total, retained, retained_bytes, restorable, restorable_bytes, unretained_total;
 });
 
 /// Statistics of one queue, or their sums over all queues.

@@ -16,6 +16,8 @@ pub(crate) fn queue(paused: bool, report: QueueReport) -> Queue {
         counts: counts(&report.counters),
         oldest_age_ms: report.oldest_age_ms,
         full: report.full.is_some(),
+        home_node: report.home_node,
+        transferred_total: report.transferred_total,
         retained: None,
         retained_bytes: None,
         restorable: None,

@@ -146,9 +146,16 @@ fn queue_show(name: &str, online: &Online) -> CommandResult {
 
 fn show(queue: Answer<api::Queue>) {
     let mut table = Table::new(&["QUEUE", &queue.body.name]);
+
+    // Only another node may know the home.
+    let home_field = field!(api::Queue.home_node);
+    if let Some(home) = nodes::field_text(&queue.json, home_field) {
+        table.row(cells![home_field, home]);
+    }
+
     for (name, value) in entries(&queue.json) {
         match value {
-            _ if name == CLUSTER => {}
+            _ if name == CLUSTER || name == home_field => {}
             _ if name == field!(api::Queue.retained_since_ms) => {
                 let since_ms = queue.json[CLUSTER].get(name).unwrap_or(value).as_i64();
                 table.row(cells!["retained_since", since_ms.map(utc)]);

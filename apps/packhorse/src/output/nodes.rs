@@ -63,7 +63,7 @@ impl NodeColumn {
 /// Appends `+?` to the numbers of a row. Names, as in the first column, may only look like numbers.
 fn mark_sums_incomplete(header: &[&str], cells: &mut [String]) {
     for (value, title) in cells.iter_mut().zip(header).skip(1) {
-        if value.parse::<u64>().is_ok() && !["NAME", "CLIENT ID"].contains(title) {
+        if value.parse::<u64>().is_ok() && !["NAME", "CLIENT ID", "HOME"].contains(title) {
             *value += "+?";
         }
     }

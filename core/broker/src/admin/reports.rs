@@ -8,7 +8,8 @@ use packhorse_engine::command::{
 use packhorse_engine::mail::{CommandStep, Principal, REGISTRY, ReportAs};
 use packhorse_engine::queues::QueueSet;
 use packhorse_model::{QueueId, QueueKind, Reason};
-use packhorse_queue::{Queue, Stats};
+use packhorse_network::lanes::node_name;
+use packhorse_queue::{Gate, Queue, Stats};
 
 const DAMAGED: &str = "messages are damaged and set aside: their bodies failed their checksums or could not be read. \
                        Each queue's `damaged` count says how many; other messages are still delivered. Restore the \
@@ -139,6 +140,8 @@ impl Executor<'_> {
             &mut settings.dead_letter,
         );
 
+        let home = Gate::of(queue).and_then(|gate| gate.home);
+        let has_other_nodes = !self.cx.members.others.is_empty();
         QueueReport {
             id: queue.id(),
             name: queue.name().to_string(),
@@ -152,6 +155,8 @@ impl Executor<'_> {
                 .oldest_arrived_ms
                 .map(|at| self.cx.broker_ms().saturating_sub(at)),
             full: queue.capacity().full(),
+            home_node: home.map(|node| node_name(self.cx, node)),
+            transferred_total: has_other_nodes.then_some(stats.transferred_out_total),
         }
     }
 }

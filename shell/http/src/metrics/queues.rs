@@ -90,6 +90,11 @@ const COUNTERS: &[Statistic<QueueStatistics, u64>] = &[
         "Messages moved by an operator or to another broker",
         |queue| queue.counters.moved_total,
     ),
+    (
+        "transferred",
+        "Transfers of messages to other nodes of the cluster",
+        |queue| queue.transferred_total,
+    ),
 ];
 
 const AGES: &[Statistic<QueueStatistics, u64>] = &[

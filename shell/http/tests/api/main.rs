@@ -34,6 +34,8 @@ fn play(shard: ShardId, command: Command) -> Reply {
         },
         oldest_age_ms: Some(5),
         full: Some(Limit::Bytes),
+        home_node: None,
+        transferred_total: None,
     };
 
     let not_found = |name: &str| {
@@ -782,7 +784,14 @@ fn the_document_describes_what_is_served() {
                 // A cluster adds these fields.
                 described.retain(|field| {
                     given.contains(field)
-                        || !["node", "cluster", "nodes_behind"].contains(&&**field)
+                        || ![
+                            "node",
+                            "cluster",
+                            "nodes_behind",
+                            "home_node",
+                            "transferred_total",
+                        ]
+                        .contains(&&**field)
                 });
                 assert_eq!(given, described, "{method} {path}");
             }

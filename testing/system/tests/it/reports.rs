@@ -68,6 +68,8 @@ fn queue_list_takes_one_request_per_thousand_queues() {
             counters: Default::default(),
             oldest_age_ms: None,
             full: None,
+            home_node: None,
+            transferred_total: None,
         };
         Reply::Queues(ListPage {
             queues: (first..QUEUES).take(limit).map(report).collect(),

@@ -32,6 +32,8 @@ const HEADER: [&str; 8] = [
 ];
 /// The columns that appear once a listed queue has retention or retained messages.
 const RETENTION_HEADER: [&str; 2] = ["RETAINED", "RETAINED BYTES"];
+/// The columns that appear in a cluster of several nodes.
+const CLUSTER_HEADER: [&str; 2] = ["HOME", "TRANSFERRED"];
 const MIN_INTERVAL_MS: u64 = 100;
 const CLEAR_SCREEN: &[u8] = b"\x1b[H\x1b[2J";
 
@@ -161,6 +163,14 @@ fn print(args: &QueueList) -> CommandResult {
         for (row, queue) in rows.iter_mut().zip(&queues) {
             let figures = [queue.retained, queue.retained_bytes].map(Option::unwrap_or_default);
             row.cells.extend(cells![figures[0], figures[1]]);
+        }
+    }
+
+    if queues.iter().any(|queue| queue.transferred_total.is_some()) {
+        header.extend(CLUSTER_HEADER);
+        for (row, queue) in rows.iter_mut().zip(&queues) {
+            let transferred = queue.transferred_total.unwrap_or_default();
+            row.cells.extend(cells![queue.home_node, transferred]);
         }
     }
 

@@ -73,6 +73,7 @@ struct Queue<'a> {
     visit: &'a Visit,
     queue: &'a QueueRow,
     settings: Map<String, Value>,
+    home_node: Option<String>,
     outage: Option<Alarm>,
     offers: Offers,
     nodes: Vec<NodePart<'a>>,
@@ -110,7 +111,12 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
     let query = &visit.query;
     let address = query.get("name");
     let reply = visit.call(routes::get_queue(address)).await?;
-    let queues::Queue { name, settings, .. } = reply.body;
+    let queues::Queue {
+        name,
+        settings,
+        home_node,
+        ..
+    } = reply.body;
 
     let (rows, _) = visit.survey(QueueFilter::Named(name.clone())).await?;
     let deleted = || Problem::not_found("queue-not-found", format!("there is no queue {name:?}"));
@@ -135,6 +141,7 @@ pub(super) async fn page(visit: &Visit) -> Result<Page, Problem> {
         visit,
         queue,
         settings: settings.0,
+        home_node,
         outage: outage(node),
         offers: super::retention::offers(visit, Some(&name)).await,
         nodes: parts(&reply.by_node),
