@@ -21,6 +21,7 @@ mod footprint;
 mod graceful_stop;
 mod guards;
 mod guides;
+mod homes;
 mod hostile;
 mod identity_providers;
 mod in_doubt;

@@ -3,6 +3,7 @@
 mod catalog;
 pub(crate) mod faults;
 mod fixture;
+mod homes;
 mod migrate;
 mod nodes;
 mod operator;
