@@ -32,6 +32,18 @@ fn start(dir: &Path, node: &str, seed: Option<&Broker>) -> Broker {
     Broker::start(&dir, &flags)
 }
 
+/// Starts a cluster whose queues have no home, so that messages stay on the node that took them.
+pub(crate) fn spread_cluster<const N: usize>() -> (TempDir, [Broker; N]) {
+    let (dir, nodes) = cluster();
+    spread_queues(&nodes[0]);
+    (dir, nodes)
+}
+
+/// Any other policy takes precedence over this one.
+fn spread_queues(node: &Broker) {
+    run(node, "policy set spread --match # --priority=-1 home=none");
+}
+
 /// Starts the nodes a, b and so on.
 pub(crate) fn cluster<const N: usize>() -> (TempDir, [Broker; N]) {
     let dir = tempfile::tempdir().unwrap();
@@ -325,7 +337,7 @@ fn a_queue_that_is_full_or_paused_on_another_node_names_that_node() {
 
 #[test]
 fn a_node_that_is_paused_or_down_is_unknown() {
-    let (_dir, [a, b, c]) = cluster();
+    let (_dir, [a, b, c]) = spread_cluster();
     run(&a, "queue create orders");
     run(&a, "send orders x --count 10");
     run(&c, "send orders x --count 3");
@@ -466,7 +478,7 @@ fn check_removal_at_paused_node(line: &str) {
 
 #[test]
 fn pages_of_any_size_list_everything_once() {
-    let (_dir, nodes) = cluster::<3>();
+    let (_dir, nodes) = spread_cluster::<3>();
     for (index, node) in nodes.iter().enumerate() {
         run(node, &format!("queue create q{index}"));
         run(node, "send q0 x --count 3");

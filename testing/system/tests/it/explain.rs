@@ -320,8 +320,9 @@ async fn consumer_without_credit_on_another_node() {
     };
     let east = node(&["--node", "east"]);
     let west = node(&["--node", "west", "--join", &east.broker.amqp()]);
+    east.run("queue create q --home none");
     east.run("send q text --count 50");
-    west.run("queue create q");
+    west.run("queue create q --home none");
     east.assert_cause(
         "queue explain q",
         "no-consumer",

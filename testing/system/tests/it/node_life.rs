@@ -313,7 +313,6 @@ fn queues_get_homes_while_the_oldest_node_is_shut_down() {
     a.done(&["queue", "create", "known-to-both"]);
     a.signal(rustix::process::Signal::TERM);
     assert_eq!(a.wait(), Some(0));
-    b.done(&["queue", "create", "q", "--home", "auto"]);
     b.done(&["send", "q", "x"]);
     assert_eq!(
         b.done(&["receive", "q", "--count", "1", "--timeout", "1m"]),

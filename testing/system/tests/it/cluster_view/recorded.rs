@@ -9,7 +9,7 @@ mod recording;
 mod routes;
 mod script;
 
-use super::{api, await_queue, cluster, run};
+use super::{api, await_queue, cluster, run, spread_queues};
 use crate::common::Broker;
 use packhorse_client::{ConnectOptions, Connection, Session};
 use packhorse_test_support::{Signal, until};
@@ -93,6 +93,7 @@ async fn connect(node: &Broker, client_id: &str) -> (Connection, Session) {
 /// Creates what the requests refer to. The id and the body of a message are its node and a number.
 fn prepare(situation: Situation, player: &Player<'_>, nodes: &[Broker; 3]) {
     let [a, b, c] = nodes;
+    spread_queues(a);
     if situation != Situation::Absent {
         player.require(r#"a PUT /queues/orders {"retain_ms":3600000}"#);
     }

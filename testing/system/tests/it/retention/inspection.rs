@@ -199,7 +199,7 @@ fn say_what_a_permanent_removal_leaves(apps: &Broker, desk: &Broker) {
 }
 
 fn list_removals_in_pages(apps: &Broker, desk: &Broker) {
-    run(desk, "queue create split");
+    run(desk, "queue create split --home none");
     for node in [apps, desk] {
         run(node, "send split x");
     }

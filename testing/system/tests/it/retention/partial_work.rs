@@ -1,7 +1,7 @@
 //! A command that has done only a part of its work says so, and exits with 1.
 
 use super::{bodies, consume, exits, json, run, start};
-use crate::cluster_view::{cluster, has};
+use crate::cluster_view::{has, spread_cluster};
 use crate::common::Broker;
 use packhorse_client::{AckMode, ConnectOptions, ConsumerOptions};
 
@@ -42,7 +42,7 @@ async fn a_skipped_or_absent_message_fails_the_command() {
 
 #[tokio::test]
 async fn one_nodes_skipped_message_or_absence_fails_the_command_and_the_rest_is_counted() {
-    let (_dir, [a, b, c]) = cluster();
+    let (_dir, [a, b, c]) = spread_cluster();
     run(&b, "queue create q --retain 1h");
     run(&b, "send q needle");
     consume(&b, "q", 1);
@@ -70,7 +70,7 @@ async fn one_nodes_skipped_message_or_absence_fails_the_command_and_the_rest_is_
 
 #[test]
 fn a_restore_that_lacks_messages_on_one_node_counts_those_of_all() {
-    let (_dir, [a, b]) = cluster();
+    let (_dir, [a, b]) = spread_cluster();
     run(&b, "queue create q");
     run(&b, "queue create small --max-messages 2");
     run(&a, "send q kept --count 2");
