@@ -128,8 +128,15 @@ impl Files {
                 content => Bytes::from(content?),
             };
             let length = input.len();
-            let Some(header) = read_header(name, &mut input)? else {
-                continue;
+            let header = match read_header(name, &mut input)? {
+                Start::Header(header) => header,
+                Start::Unused => continue,
+                Start::Damaged => {
+                    if found == Found::Nothing {
+                        found = Found::Damaged;
+                    }
+                    continue;
+                }
             };
             if header.epoch < files.epoch() {
                 continue;
@@ -251,23 +258,47 @@ impl Files {
     }
 }
 
-/// Returns `None` for a file that is not in use, and fails for one of another format.
-fn read_header(name: &str, input: &mut Bytes) -> io::Result<Option<Header>> {
-    let header = Header::decode(input).filter(|header| header.magic == MAGIC);
-    if let Some(Header { format, .. }) = header
-        && !(1..=FORMAT).contains(&format)
-    {
-        let text = format!(
-            "{name} holds format {format}, but this version supports formats 1 to {FORMAT}; use the version that wrote it"
-        );
-        return Err(io::Error::new(ErrorKind::InvalidData, text));
+/// What a file begins with.
+enum Start {
+    /// Zeros or nothing: the file is not in use.
+    Unused,
+    Damaged,
+    Header(Header),
+}
+
+/// Takes the header from the front of `input`. Fails for a file of a later format.
+fn read_header(name: &str, input: &mut Bytes) -> io::Result<Start> {
+    if input.iter().take(HEADER_BYTES).all(|byte| *byte == 0) {
+        return Ok(Start::Unused);
     }
-    Ok(header)
+    let Some(header) = Header::decode(input).filter(|header| header.magic == MAGIC) else {
+        return Ok(Start::Damaged);
+    };
+
+    let found = header.format;
+    if (1..=FORMAT).contains(&found) {
+        return Ok(Start::Header(header));
+    }
+
+    // Each frame's checksum covers the header. If the first frame is valid under a known format,
+    // the file was written in that format, and the field has changed since.
+    let was_written_as = |format| {
+        let original = Header { format, ..header };
+        original.take_frame(&mut input.clone()).is_some()
+    };
+    if found == 0 || (1..=FORMAT).any(was_written_as) {
+        return Ok(Start::Damaged);
+    }
+
+    let text = format!(
+        "{name} holds format {found}, but this version supports formats 1 to {FORMAT}; use the version that wrote it"
+    );
+    Err(io::Error::new(ErrorKind::InvalidData, text))
 }
 
 /// Reads the input as the content of a file.
 pub(super) fn fuzz(mut input: Bytes) {
-    if let Ok(Some(header)) = read_header(NAMES[0], &mut input) {
+    if let Ok(Start::Header(header)) = read_header(NAMES[0], &mut input) {
         while header.take_frame(&mut input).is_some() {}
         header.finds_frame(&input);
     }

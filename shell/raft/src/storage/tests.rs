@@ -185,9 +185,49 @@ fn a_reused_file_needs_no_new_space_and_shows_no_old_frames() {
 }
 
 #[test]
+fn any_flipped_bit_in_the_current_header_is_damage() {
+    let (dir, mut files) = three_frames();
+    for name in NAMES {
+        let intact = fs::read(dir.path().join(name)).unwrap();
+        for bit in 0..HEADER_BYTES * 8 {
+            let offset = bit / 8;
+            overwrite(&dir, name, offset, &[intact[offset] ^ (1 << (bit % 8))]);
+            assert_eq!(read(&dir), Found::Damaged, "bit {bit} of {name}");
+            overwrite(&dir, name, offset, &intact[offset..=offset]);
+        }
+        files.replace(&"new,".into()).unwrap();
+    }
+}
+
+#[test]
+fn a_log_with_a_damaged_format_can_be_replaced() {
+    let (dir, _) = three_frames();
+    overwrite(&dir, NAMES[0], 9, &[4]);
+
+    let (mut files, found) = Files::open(dir.path()).unwrap();
+    assert_eq!(found, Found::Damaged);
+    files.replace(&"new,".into()).unwrap();
+    assert_eq!(read(&dir), Found::Original("new,".into()));
+}
+
+#[test]
+fn a_flipped_bit_in_the_unused_header_loses_nothing() {
+    let (dir, _) = three_frames();
+    for offset in 0..HEADER_BYTES {
+        overwrite(&dir, NAMES[1], offset, &[1]);
+        assert_eq!(read(&dir), Found::Original("one,two,three,".into()));
+    }
+}
+
+#[test]
 fn a_later_format_is_refused() {
     let (dir, _) = three_frames();
     overwrite(&dir, NAMES[0], 8, &[3]);
+
+    // The checksum of a frame follows its salt, and covers the header.
+    let content = fs::read(dir.path().join(NAMES[0])).unwrap();
+    let checksum = crc32c::crc32c_append(crc32c::crc32c(&content[..HEADER_BYTES]), b"one,");
+    overwrite(&dir, NAMES[0], HEADER_BYTES + 8, &checksum.to_le_bytes());
 
     let error = Files::open(dir.path()).err().unwrap();
     assert_eq!(error.kind(), io::ErrorKind::InvalidData);
