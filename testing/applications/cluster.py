@@ -101,6 +101,7 @@ class Cluster:
             variables = {"PACKHORSE_STORE__URL": self.store}
         else:
             variables = {"PACKHORSE_CLUSTER__SECRET": "a-secret-for-tests"}
+            variables["PACKHORSE_CLUSTER__ALLOW_QUORUM_QUEUES"] = "true"
             command += ["--data", node.name, "--cluster", "applications"]
             command += ["--join", self.nodes[0].peers.address]
 

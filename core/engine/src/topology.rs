@@ -42,7 +42,7 @@ pub use literal_names::Scope;
 pub use names::{ServiceName, check_new_name, check_not_service};
 pub use policies::{Revision, Revisions};
 pub use records::Record;
-pub use route_changes::{Outcomes, RouteChange, check_current};
+pub use route_changes::{Outcomes, RouteChange, check_current, check_queue_type};
 pub use routing::{Route, check_publishable, virtual_topic_of};
 pub use unroutable::{DeadEnd, Unroutable, UnroutableMessage};
 pub use virtual_hosts::{

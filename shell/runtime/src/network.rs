@@ -139,6 +139,7 @@ pub(crate) fn cluster(
     cluster.redistribution_delay_ms = effective.number("cluster.redistribution_delay_ms");
     cluster.time_scale = effective.number("cluster.time_scale");
     cluster.silent_node_grace_ms = effective.number("cluster.silent_node_grace_ms");
+    cluster.allow_quorum_queues = effective.flag("cluster.allow_quorum_queues");
     cluster.core_failover = effective.flag("cluster.core_failover");
     Ok(Some(cluster))
 }

@@ -224,6 +224,7 @@ pub const SETTINGS: &[Setting] = settings! {
     "cluster.core_failover", Kind::Flag, Value::Flag(true), "Tell Artemis Core clients the addresses of the other nodes, and any client those of a replica set's members; turn it off behind a balancer that ends TLS";
     "cluster.time_scale", Kind::Count(1, 10), Value::Number(1), "Factor for election timeouts, leases and the waits that depend on them; a change needs a restart";
     "cluster.silent_node_grace_ms", Kind::Millis(0, DAY_MS), Value::Number(60_000), "How long exclusive, auto-delete and expiring queues wait for a node that has fallen silent and may have their consumers";
+    "cluster.allow_quorum_queues", Kind::Flag, Value::Flag(false), "Let journal nodes create quorum queues, although each message has only one copy";
     "lanes.return_delay_ms", Kind::Millis(0, DAY_MS), Value::Number(LaneOptions::default().return_delay_ms), "Time without a local consumer before messages may return to a broker that they came from";
     "lanes.max_bounces", Kind::Count(1, 200), Value::Number(LaneOptions::default().max_bounces.into()), "Transfers after which a message moves only to consumers that have stayed for a while";
     "lanes.reclaim_after_ms", Kind::Millis(0, YEAR_MS), Value::Number(LaneOptions::default().reclaim_after_ms), "Time before messages that an absent peer has not confirmed are delivered here, possibly twice; 0 waits for an operator";

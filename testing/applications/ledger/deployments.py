@@ -365,7 +365,8 @@ class Cluster(ThreeNodes):
 
     def variables(self, node: Node) -> dict[str, str]:
         secret = {"PACKHORSE_CLUSTER__SECRET": "a-secret-for-tests"}
-        return super().variables(node) | secret
+        quorum_queues = {"PACKHORSE_CLUSTER__ALLOW_QUORUM_QUEUES": "true"}
+        return super().variables(node) | secret | quorum_queues
 
     def upgrade_next(self, random: Random) -> None:
         """Upgrades all nodes together, because the versions refuse each other."""

@@ -184,6 +184,7 @@ impl Broker {
         self.environment = vec![
             ("PACKHORSE_BROKER__NAME", name.into()),
             ("PACKHORSE_CLUSTER__NAME", "interop".into()),
+            ("PACKHORSE_CLUSTER__ALLOW_QUORUM_QUEUES", "true".into()),
             ("PACKHORSE_CLUSTER__SECRET", "a-secret-for-tests".into()),
         ];
         self.environment

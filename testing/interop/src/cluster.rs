@@ -118,6 +118,7 @@ impl Cluster {
             None => vec![
                 ("PACKHORSE_CLUSTER__NAME", "interop".into()),
                 ("PACKHORSE_CLUSTER__SECRET", "a-secret-for-tests".into()),
+                ("PACKHORSE_CLUSTER__ALLOW_QUORUM_QUEUES", "true".into()),
                 ("PACKHORSE_CLUSTER__JOIN", advertised[0].to_string()),
             ],
         };

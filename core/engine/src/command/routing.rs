@@ -1,7 +1,7 @@
 //! Commands about forwarding rules, virtual hosts and exchanges.
 
 use super::{GlobalParameter, PolicyCommand, PolicyDefinition, PolicyReply};
-use packhorse_model::Address;
+use packhorse_model::{Address, QueueName};
 
 /// Copies or redirects the messages that are sent to an address.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -127,6 +127,8 @@ pub struct ImportPlan {
     /// The new queues and topics in the order of their creation, each with the names of its
     /// dead-letter and expiry queues.
     pub destinations: Vec<(Address, Vec<String>)>,
+    /// The declarations of the new and changed queues that have one.
+    pub declarations: Vec<(QueueName, QueueDeclaration)>,
     /// The topic of each new subscription.
     pub subscriptions: Vec<String>,
     /// The new exchanges.

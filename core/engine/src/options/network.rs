@@ -329,6 +329,8 @@ pub struct Cluster {
     pub time_scale: u64,
     /// How long the queues stay that may have consumers on a silent node.
     pub silent_node_grace_ms: u64,
+    /// Whether a journal node creates quorum queues, although it does not replicate them.
+    pub allow_quorum_queues: bool,
 }
 
 impl Cluster {
@@ -349,6 +351,7 @@ impl Cluster {
             core_failover: true,
             time_scale: 1,
             silent_node_grace_ms: 60_000,
+            allow_quorum_queues: false,
         }
     }
 

@@ -2,8 +2,8 @@
 
 use super::records::key_of_address;
 use super::{
-    Record, Topology, Waiter, arguments, check_current, check_new_name, command_in_host,
-    new_declaration,
+    Record, Topology, Waiter, arguments, check_current, check_new_name, check_queue_type,
+    command_in_host, new_declaration,
 };
 use crate::context::Context;
 use crate::error::Error;
@@ -132,6 +132,7 @@ impl Topology {
             arguments,
             ..DeclaredQueue::default()
         };
+        check_queue_type(cx, name, &declared)?;
         let declaration = new_declaration(&cx.access, user, name, &declared);
 
         if cx.network.cluster.is_some() {

@@ -6,7 +6,7 @@ use super::exchange_changes::{
     check_not_reserved, check_same_host,
 };
 use super::exchanges::PREDEFINED;
-use super::{Topology, missing};
+use super::{Topology, check_queue_type, missing};
 use crate::command::ImportPlan;
 use crate::context::Context;
 use crate::error::{Error, ErrorKind};
@@ -19,6 +19,7 @@ impl Topology {
     /// Registry only: fails if a destination, exchange, binding or policy would be refused.
     pub fn check_import(&self, cx: &Context, plan: &ImportPlan) -> Result<(), Error> {
         self.check_imported_destinations(cx, plan)?;
+        self.check_imported_queue_types(cx, plan)?;
         self.check_imported_subscriptions(plan)?;
         self.check_imported_exchanges(plan)?;
         self.check_imported_bindings(plan)?;
@@ -73,6 +74,30 @@ impl Topology {
                     host.name()
                 )));
             }
+        }
+        Ok(())
+    }
+
+    fn check_imported_queue_types(&self, cx: &Context, plan: &ImportPlan) -> Result<(), Error> {
+        for (name, declaration) in &plan.declarations {
+            if self.exchanges.queues().get(name.as_str()).is_some() {
+                continue;
+            }
+
+            let prefix = Host::of(name.as_str()).prefix().to_owned();
+            let mut imported_hosts = plan.hosts.iter();
+            let imported_host = imported_hosts.find(|host| host_prefix(&host.name) == prefix);
+            let defaults_to_quorum = match imported_host {
+                Some(host) => host.defaults_to_quorum().map_err(invalid)?,
+                None => self.hosts.defaults_to_quorum(&prefix),
+            };
+
+            let mut declaration = declaration.clone();
+            if defaults_to_quorum {
+                declaration.default_to_quorum();
+            }
+            let (declared, _) = declaration.stored(name).map_err(invalid)?;
+            check_queue_type(cx, name.as_str(), &declared)?;
         }
         Ok(())
     }

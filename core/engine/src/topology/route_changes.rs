@@ -1,11 +1,11 @@
 //! Carries out a checked change of exchanges, bindings, rules or virtual hosts, on the registry.
 
-use super::Topology;
+use super::{Topology, located};
 use crate::context::Context;
-use crate::error::Error;
+use crate::error::{Error, ErrorKind};
 use crate::mail::Body;
 use crate::storage::Due;
-use packhorse_catalog::{Command, Decision, Key, Kind, Mode, Unavailable};
+use packhorse_catalog::{Command, Decision, DeclaredQueue, Key, Kind, Mode, Unavailable};
 
 /// What is left to do for a valid request.
 #[must_use]
@@ -26,6 +26,25 @@ pub struct Outcomes<F> {
     pub retry: Body,
     /// Returns the answer for an error.
     pub fail: F,
+}
+
+/// Fails for a new quorum queue on a journal node, unless the operator allows those. Its clients
+/// expect a message to survive the loss of a disk.
+pub fn check_queue_type(cx: &Context, name: &str, new: &DeclaredQueue) -> Result<(), Error> {
+    let Some(cluster) = &cx.network.cluster else {
+        return Ok(());
+    };
+    let is_quorum = new.effective("x-queue-type") == Some("quorum");
+    if !is_quorum || cx.network.shares_database || cluster.allow_quorum_queues {
+        return Ok(());
+    }
+
+    let text = format!(
+        "a cluster does not replicate quorum queues: use a replica set or a classic queue, or set \
+         cluster.allow_quorum_queues to accept one copy of each message of queue {}",
+        located(name)
+    );
+    Err(Error::new(ErrorKind::Invalid, text))
 }
 
 /// Fails on a node that is not current, whose catalog is no basis for a change.

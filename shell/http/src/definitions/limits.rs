@@ -20,6 +20,12 @@ fn plan_of(changes: &[Change]) -> Result<ImportPlan, Problem> {
     let mut declared = Vec::new();
 
     for change in changes {
+        if let Definition::Queue(name, state) = &change.definition
+            && let Some(declaration) = &state.declaration
+        {
+            plan.declarations.push((parse(name)?, declaration.clone()));
+        }
+
         match &change.definition {
             Definition::Vhost(host) => plan.hosts.push(host.clone()),
             Definition::Policy(policy) => plan.policies.push((**policy).clone()),

@@ -83,6 +83,15 @@ fn isolate(mesh: &mut Mesh, node: usize) {
     mesh.cut(node);
 }
 
+fn allow_quorum_queues(mesh: &mut Mesh, is_allowed: bool) {
+    for node in [A, B, C] {
+        let cluster = mesh.options[node].network.cluster.as_mut().unwrap();
+        cluster.allow_quorum_queues = is_allowed;
+        mesh.configure(node);
+    }
+    mesh.pass(1_000);
+}
+
 fn heal(mesh: &mut Mesh) {
     mesh.isolated.clear();
     mesh.without_log.clear();

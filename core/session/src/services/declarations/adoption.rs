@@ -9,7 +9,9 @@ use crate::links::Broker;
 use packhorse_access::Right;
 use packhorse_catalog::{DeclaredQueue, Kind};
 use packhorse_engine::error::{Error, ErrorKind};
-use packhorse_engine::topology::{check_current, command_in_host, new_declaration};
+use packhorse_engine::topology::{
+    check_current, check_queue_type, command_in_host, new_declaration,
+};
 
 /// Returns whether a declaration asks for a quorum queue and nothing else.
 pub(super) fn is_plain_quorum(new: &DeclaredQueue) -> bool {
@@ -40,6 +42,7 @@ pub(super) fn begin(request: &Request, broker: &mut Broker<'_>) -> Result<Step, 
         arguments: vec![("queue-type".into(), "quorum".into())],
         ..DeclaredQueue::default()
     };
+    check_queue_type(broker.cx, name, &declared)?;
     let value = new_declaration(&broker.cx.access, &request.user, name, &declared);
     let command = command_in_host(broker.cx, name);
     if !is_clustered(broker) {

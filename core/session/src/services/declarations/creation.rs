@@ -10,7 +10,7 @@ use packhorse_access::Right;
 use packhorse_catalog::{DeclaredQueue, Kind};
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::Receipt;
-use packhorse_engine::topology::{Waiter, check_current, new_declaration};
+use packhorse_engine::topology::{Waiter, check_current, check_queue_type, new_declaration};
 use packhorse_model::PolicyPatch;
 
 /// Checks the user's rights, and begins to create the declared queue with the settings `own`.
@@ -31,6 +31,7 @@ pub(super) fn begin(
         return Err(Error::new(ErrorKind::Unauthorized, text));
     }
     authorize_route(broker, user, name, new)?;
+    check_queue_type(broker.cx, name, new)?;
 
     let declaration = new_declaration(&broker.cx.access, user, name, new);
     if is_clustered(broker) {

@@ -495,6 +495,7 @@ fn requests_wait_for_a_paused_node_only_until_its_lease_has_run_out() {
 #[test]
 fn the_removal_of_a_node_uses_no_delivery_attempt() {
     cluster(|mesh| {
+        super::allow_quorum_queues(mesh, true);
         run(
             mesh,
             C,

@@ -72,6 +72,7 @@ fn a_length_limit_drops_messages_only_if_it_still_exists() {
 #[test]
 fn a_deleted_delivery_limit_removes_no_message() {
     clusters(|mesh| {
+        super::allow_quorum_queues(mesh, true);
         run(mesh, C, "queue q x-queue-type=quorum; send - q a", "");
         mesh.execute(A, put("p q delivery-limit=0"));
         let mut client = Client::connect(mesh, C);

@@ -1,14 +1,17 @@
 //! Quorum queues in a cluster.
 
-use super::{A, B, C, Client, clusters, run};
+use super::{A, B, C, Client, allow_quorum_queues, clusters, run};
 use crate::network::{run_in_cluster, share_database};
 use crate::world::meshes;
+use packhorse_broker::{Command, ImportPlan, QueueDeclaration, Reply, RoutingCommand, VirtualHost};
+use packhorse_model::QueueName;
 
 const ALARM: &str = "quorum-not-replicated";
 
 #[test]
 fn every_node_warns_that_a_quorum_queue_has_one_copy() {
     clusters(|mesh| {
+        allow_quorum_queues(mesh, true);
         run(mesh, A, "queue plain; queue q x-queue-type=quorum", "");
 
         for node in [A, B, C] {
@@ -27,6 +30,7 @@ fn every_node_warns_that_a_quorum_queue_has_one_copy() {
 #[test]
 fn every_node_has_an_alarm_while_a_quorum_queue_exists() {
     clusters(|mesh| {
+        allow_quorum_queues(mesh, true);
         run(mesh, A, "queue plain", "");
         assert!(mesh[A].alarms().is_empty());
 
@@ -62,6 +66,7 @@ fn a_quorum_queue_raises_no_alarm_on_one_broker_or_with_a_database() {
 #[test]
 fn a_queue_of_an_operator_becomes_a_quorum_queue_on_every_node() {
     clusters(|mesh| {
+        allow_quorum_queues(mesh, true);
         mesh.execute(
             A,
             crate::address_settings::declaration("q", "max_messages=9"),
@@ -72,5 +77,73 @@ fn a_queue_of_an_operator_becomes_a_quorum_queue_on_every_node() {
         mesh.crash(C);
         mesh.pass(15_000);
         run(mesh, A, "queue q x-queue-type=quorum; count q", "1/0");
+    });
+}
+
+#[test]
+fn journal_nodes_refuse_a_new_quorum_queue() {
+    clusters(|mesh| {
+        run(mesh, A, "queue q x-queue-type=quorum", "406");
+        assert!(mesh[A].logged("use a replica set"));
+        run(mesh, B, "count q", "404");
+
+        mesh.execute(A, crate::address_settings::declaration("plain", ""));
+        run(mesh, B, "queue plain x-queue-type=quorum", "406");
+        assert!(mesh[B].alarms().is_empty());
+    });
+}
+
+#[test]
+fn an_existing_quorum_queue_needs_no_permission_of_the_operator() {
+    clusters(|mesh| {
+        allow_quorum_queues(mesh, true);
+        run(mesh, A, "queue q x-queue-type=quorum", "");
+        allow_quorum_queues(mesh, false);
+
+        run(
+            mesh,
+            B,
+            "queue q x-queue-type=quorum; consume q; send - q x",
+            "x",
+        );
+        run(mesh, B, "queue other x-queue-type=quorum", "406");
+    });
+}
+
+#[test]
+fn neither_a_default_type_nor_an_operator_nor_an_import_creates_a_quorum_queue() {
+    clusters(|mesh| {
+        let host = VirtualHost {
+            name: "shop".into(),
+            default_queue_type: Some("quorum".into()),
+            ..VirtualHost::default()
+        };
+        let durable = QueueDeclaration {
+            durable: true,
+            ..QueueDeclaration::default()
+        };
+        let name = "vhost:shop.q";
+        let plan = ImportPlan {
+            hosts: vec![host.clone()],
+            declarations: vec![(QueueName::new(name).unwrap(), durable.clone())],
+            ..ImportPlan::default()
+        };
+
+        for (command, is_refused) in [
+            (RoutingCommand::CheckImport(Box::new(plan)), true),
+            (RoutingCommand::HostPut(host), false),
+            (RoutingCommand::QueueDeclare(name.into(), durable), true),
+        ] {
+            match mesh.execute(A, Command::Routing(command)) {
+                Reply::Refused(refusal) => {
+                    let names_remedy = refusal.detail.contains("replica set");
+                    assert!(is_refused && names_remedy, "{refusal:?}");
+                }
+                reply => assert!(!is_refused, "{reply:?}"),
+            }
+        }
+
+        Client::enter(mesh, B, "shop").expect(mesh, "queue q", "406");
+        Client::enter(mesh, B, "shop").expect(mesh, "queue q x-queue-type=classic", "");
     });
 }
