@@ -301,11 +301,11 @@ impl Session {
         self.heartbeats.on_received(broker.mono_ms());
     }
 
-    /// Keeps input back while another node may have granted the connection's client id. Returns
-    /// whether it has done so.
+    /// Keeps input back while the user is paused, or another node may have granted the connection's
+    /// client id. Returns whether it has done so.
     #[inline]
     pub fn withhold(&mut self, broker: &Broker<'_>, bytes: &[u8]) -> bool {
-        let must_wait = !self.reading.withheld.is_empty() || self.may_have_lost_client_id(broker);
+        let must_wait = !self.reading.withheld.is_empty() || self.must_withhold(broker);
         if must_wait {
             self.reading.withheld.extend_from_slice(bytes);
         }
@@ -314,15 +314,17 @@ impl Session {
 
     /// Takes the input that was kept back, once it need not wait any longer.
     pub fn take_withheld(&mut self, broker: &Broker<'_>) -> Option<Vec<u8>> {
-        if self.reading.withheld.is_empty() || self.may_have_lost_client_id(broker) {
+        if self.reading.withheld.is_empty() || self.must_withhold(broker) {
             return None;
         }
         Some(std::mem::take(&mut self.reading.withheld))
     }
 
     #[inline]
-    fn may_have_lost_client_id(&self, broker: &Broker<'_>) -> bool {
-        broker.cx.is_unsure_of_claims() && self.admission.has_chosen_id
+    fn must_withhold(&self, broker: &Broker<'_>) -> bool {
+        let may_have_lost_client_id =
+            broker.cx.is_unsure_of_claims() && self.admission.has_chosen_id;
+        may_have_lost_client_id || broker.is_paused(&self.txns)
     }
 
     /// Handles the part of an event that concerns the session. If this returns a notice, the front

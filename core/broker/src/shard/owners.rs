@@ -191,6 +191,13 @@ impl Owners {
 
     /// Gives an event of the cluster to the component that implements `service`.
     fn serve(&mut self, connections: &mut Connections, service: Service, event: ServiceEvent) {
+        if let (Service::Users, ServiceEvent::ReadLeaseChanged) = (service, &event)
+            && !self.cx.access.is_open()
+        {
+            self.broker()
+                .follow_pause(|broker, id, event| connections.notify(broker, id, event));
+        }
+
         match service {
             Service::Definitions => self.reconciler().on_event(event),
             Service::Users | Service::Lifecycle => self.peers.serve(&mut self.cx, service, event),

@@ -3,6 +3,7 @@
 
 use super::Context;
 use crate::mail::{CloseReason, ClusterMail, Due, REGISTRY, RoutingHold, Service, ServiceEvent};
+use packhorse_access::Principal;
 use packhorse_catalog::{Lease, Mode, REQUEST_TIMEOUT_MS, ReadLease};
 use packhorse_model::BrokerId;
 
@@ -221,6 +222,15 @@ impl Context {
     #[inline]
     pub fn is_current(&self) -> bool {
         self.now.mono_ms() < self.read_lease.deadlines.current_until_ms
+    }
+
+    /// Returns whether a user's connections must wait, because this node may have missed the user's
+    /// removal. They then get no deliveries, and their input is not read.
+    #[inline]
+    pub fn is_user_paused(&self, user: &Principal) -> bool {
+        !self.is_current()
+            && matches!(user, Principal::User { .. })
+            && !self.read_lease.has_closed_clients
     }
 
     /// Returns whether this node is in an *outage*: it refuses clients or cannot serve them, because

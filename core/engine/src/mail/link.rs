@@ -130,6 +130,8 @@ pub enum Answer {
     Deliver(Deliver),
     /// No delivery to the halted consumer follows this answer.
     Halted,
+    /// The consumer's user has been paused or resumed, so its pump must run.
+    PauseChanged,
     /// The queue has nothing more for the drain that was requested with this `limit`.
     Drained {
         limit: u64,

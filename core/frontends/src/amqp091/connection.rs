@@ -383,7 +383,10 @@ impl Connection {
     fn close_late_channels(&mut self, broker: &mut Broker<'_>, now_ms: u64) {
         let mut late = Vec::new();
         for (id, channel) in self.channels.iter_mut() {
-            if let Some(timeout_ms) = channel.consumers.find_late(&mut self.shared, now_ms) {
+            if let Some(timeout_ms) = channel
+                .consumers
+                .find_late(broker, &mut self.shared, now_ms)
+            {
                 late.push((*id, timeout_ms));
             }
         }

@@ -278,11 +278,18 @@ impl Consumers {
 
     /// Runs the timeout checks that are due, and schedules the next ones. If a consumer has
     /// exceeded its timeout, returns that timeout in milliseconds.
-    pub(super) fn find_late(&mut self, shared: &mut Shared, now_ms: u64) -> Option<u64> {
+    pub(super) fn find_late(
+        &mut self,
+        broker: &Broker<'_>,
+        shared: &mut Shared,
+        now_ms: u64,
+    ) -> Option<u64> {
+        // The acknowledgements of a paused user are not read.
+        let is_paused = broker.is_paused(&shared.session.txns);
         let ledger = &self.ledger;
         let has_unacked = |subscriber: u32, tag: u64| {
             let mut old = ledger.unacked.iter().take_while(|sent| sent.tag <= tag);
-            old.any(|sent| sent.subscriber == subscriber)
+            !is_paused && old.any(|sent| sent.subscriber == subscriber)
         };
         self.timeouts.find_late(
             now_ms,
@@ -465,7 +472,7 @@ impl Consumers {
     ) -> Result<(), Stop> {
         match answer {
             Answer::LargeLoaded(_) if shared.session.peer.is_lost => {}
-            Answer::Deliver(_) | Answer::LargeLoaded(_) => {
+            Answer::Deliver(_) | Answer::LargeLoaded(_) | Answer::PauseChanged => {
                 self.run(broker, shared, link.generation, Some(answer))
             }
 

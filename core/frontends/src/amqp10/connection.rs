@@ -338,9 +338,10 @@ impl Connection {
             Answer::Rejected { tag, error } => self.on_rejected(broker, token, tag, error),
             Answer::Producer(signal) => self.on_signal(broker, token, signal),
 
-            Answer::Deliver(_) | Answer::Drained { .. } | Answer::LargeLoaded(_) => {
-                self.run_pump(broker, token, Some(answer))
-            }
+            Answer::Deliver(_)
+            | Answer::Drained { .. }
+            | Answer::LargeLoaded(_)
+            | Answer::PauseChanged => self.run_pump(broker, token, Some(answer)),
             Answer::Halted => {
                 self.on_halted(broker, token);
                 self.check_order_on_halted(broker, token);

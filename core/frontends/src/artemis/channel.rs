@@ -639,7 +639,10 @@ impl Channel {
         answer: Answer,
     ) -> Result<(), &'static str> {
         match answer {
-            Answer::Deliver(_) | Answer::Drained { .. } | Answer::LargeLoaded(_) => {
+            Answer::Deliver(_)
+            | Answer::Drained { .. }
+            | Answer::LargeLoaded(_)
+            | Answer::PauseChanged => {
                 // The queue takes back the deliveries of a closed link.
                 if let Some(subscriber) = self
                     .consumers

@@ -300,7 +300,9 @@ impl Subscriber {
                 self.ready.retain(|ready| *ready != link);
                 self.run_without_sending(outlet, link, None);
             }
-            Answer::LargeLoaded(_) => self.run_without_sending(outlet, link, Some(answer)),
+            Answer::LargeLoaded(_) | Answer::PauseChanged => {
+                self.run_without_sending(outlet, link, Some(answer))
+            }
             _ => return false,
         }
         true
@@ -383,7 +385,8 @@ impl Subscriber {
         if let Some(Loading { link, .. }) = self.demand.loading {
             self.run_without_sending(outlet, link, None);
         }
-        while self.demand.can_send(&self.deliveries, outlet.output)
+        while !outlet.broker.is_paused(outlet.txns)
+            && self.demand.can_send(&self.deliveries, outlet.output)
             && let Some(link) = self.ready.pop_front()
         {
             let may_send = true;

@@ -609,7 +609,10 @@ impl Channel {
 
         match answer {
             Answer::LargeLoaded(_) if self.session.peer.is_lost => {}
-            Answer::Deliver(_) | Answer::Drained { .. } | Answer::LargeLoaded(_) => {
+            Answer::Deliver(_)
+            | Answer::Drained { .. }
+            | Answer::LargeLoaded(_)
+            | Answer::PauseChanged => {
                 self.serve(broker, link.generation, Some(answer));
                 if !self.subscriptions.is_streaming() {
                     if self.wait == Some(Wait::Streaming) {

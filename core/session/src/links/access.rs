@@ -171,6 +171,33 @@ impl Broker<'_> {
         Ok(())
     }
 
+    /// Returns whether the user of a connection must wait until this node is current.
+    #[inline]
+    pub fn is_paused(&self, txns: &TxnWork) -> bool {
+        self.cx.is_user_paused(&txns.user)
+    }
+
+    /// Lets the consumers of stored users withdraw or renew their credit, after the node has ceased
+    /// to be current or has become so.
+    pub fn follow_pause(&mut self, mut deliver: impl FnMut(&mut Self, ConnectionId, Event)) {
+        let mut consumers = Vec::new();
+        for (link, grant) in self.links.grants.iter() {
+            if matches!(grant.right, Right::Receive | Right::Browse)
+                && matches!(grant.user, Principal::User { .. })
+            {
+                consumers.push(*link);
+            }
+        }
+
+        for link in consumers {
+            deliver(
+                self,
+                link.connection,
+                Event::Link(link, Answer::PauseChanged),
+            );
+        }
+    }
+
     /// Authorizes a link, counts it against its user's limit, and records the right for later
     /// checks. A guest's links are not recorded, because a guest that loses access loses its whole
     /// connection.

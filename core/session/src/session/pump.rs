@@ -156,6 +156,8 @@ pub struct Pump {
     streaming: Option<Box<Streaming>>,
     /// A read is in progress for a large message that has been taken back.
     has_stale_read: bool,
+    /// The consumer's user is paused, so no delivery begins.
+    is_paused: bool,
 }
 
 impl From<Box<Consumer>> for Pump {
@@ -164,6 +166,7 @@ impl From<Box<Consumer>> for Pump {
             consumer,
             streaming: None,
             has_stale_read: false,
+            is_paused: false,
         }
     }
 }
@@ -181,6 +184,7 @@ impl Pump {
         answer: Option<Answer>,
         sink: &mut impl Sink,
     ) -> bool {
+        self.is_paused = broker.is_paused(txns);
         broker.delivery_marker().enter(self.consumer.state().queue);
         let result = match answer {
             Some(Answer::Deliver(message)) => self.on_deliver(broker, txns, message, sink),
@@ -202,7 +206,7 @@ impl Pump {
         message: Deliver,
         sink: &mut impl Sink,
     ) -> Result<bool, Stopped> {
-        let can_send = self.streaming.is_none() && sink.can_begin();
+        let can_send = !self.is_paused && self.streaming.is_none() && sink.can_begin();
         if let Some(message) = self.consumer.on_deliver(broker, message, can_send) {
             self.send(broker, txns, message, sink)?;
         }
@@ -240,7 +244,8 @@ impl Pump {
         }
 
         self.continue_streaming(broker, txns, sink)?;
-        while self.streaming.is_none()
+        while !self.is_paused
+            && self.streaming.is_none()
             && self.consumer.has_pending()
             && sink.can_begin()
             && let Some(message) = self.consumer.pop_pending()
@@ -259,7 +264,10 @@ impl Pump {
 
     #[inline]
     fn is_blocked(&self, sink: &impl Sink) -> bool {
-        self.streaming.is_some() || self.consumer.has_pending() || sink.is_suspended()
+        self.is_paused
+            || self.streaming.is_some()
+            || self.consumer.has_pending()
+            || sink.is_suspended()
     }
 
     /// Answers the peer's drain if it is complete. Returns whether it was.

@@ -7,6 +7,8 @@ use packhorse_model::{ConnectionId, SortedSet};
 
 /// How often a paused connection checks for a cause whose end no event announces.
 const RETRY_MS: u64 = 5;
+/// The same while the node is not current, which can last long and affect every connection.
+const LAPSE_RETRY_MS: u64 = 100;
 
 #[derive(Debug, Default)]
 pub(super) struct Reading {
@@ -15,7 +17,8 @@ pub(super) struct Reading {
     credited_producers: u32,
     /// The connection has published without credit, so only a pause can slow it down.
     is_uncredited: bool,
-    /// Input that waits until the node knows whether the connection still has its client id.
+    /// Input that waits until the node knows whether the connection still has its login and its
+    /// client id.
     pub(super) withheld: Vec<u8>,
     /// Set while a shutdown waits for the connection's confirms. It collects the input that was
     /// read before the pause took effect.
@@ -90,7 +93,12 @@ impl Reading {
         } else {
             turn.pause
         };
-        let retry_ms = must_retry.then(|| broker.mono_ms() + RETRY_MS);
+        let interval_ms = if lacks_memory || broker.cx.is_current() {
+            RETRY_MS
+        } else {
+            LAPSE_RETRY_MS
+        };
+        let retry_ms = must_retry.then(|| broker.mono_ms() + interval_ms);
         (pause, retry_ms)
     }
 }

@@ -1,8 +1,9 @@
-//! A node that is not current judges no login, because it may lack a revocation.
+//! A node that is not current judges no login and pauses stored users, because it may lack a
+//! revocation.
 
 use super::users::{Nodes, add, remove};
 use super::{A, C};
-use crate::permissions::{DENIED, state, users};
+use crate::permissions::{DENIED, OPEN, state, users};
 use crate::world::{Mesh, mesh, number};
 use packhorse_broker::{NetworkCommand, Security, UserCommand};
 
@@ -48,7 +49,7 @@ fn a_short_lapse_delays_logins_and_they_are_judged_by_the_new_users() {
 }
 
 #[test]
-fn a_long_outage_refuses_logins_and_leaves_established_clients_alone() {
+fn a_long_outage_refuses_logins_and_closes_no_established_client() {
     with_nodes(|nodes| {
         let established = nodes.mesh[C].unopened_client("ann");
         nodes.pass(1_000);
@@ -84,6 +85,64 @@ fn a_revoked_consumer_gets_no_later_message_of_another_node() {
         nodes.heal();
         assert_eq!(nodes.mesh[C][bob].numbers(receiver), [0]);
     });
+}
+
+#[test]
+fn a_lapse_pauses_deliveries_until_the_node_knows_whether_their_user_remains() {
+    with_nodes(|nodes| {
+        let consumers = ["ann", "bob"].map(|user| {
+            let client = nodes.mesh[C].client_as(0, user, Some(user));
+            (client, nodes.mesh[C][client].receiver(user, 9))
+        });
+        let producer = nodes.mesh[A].client_as(0, "producer", Some("ann"));
+        let senders = ["ann", "bob"].map(|queue| nodes.mesh[A][producer].sender(queue));
+        let send = |nodes: &mut Nodes<'_>, n| {
+            for sender in senders {
+                nodes.mesh[A][producer].send(sender, number(n));
+            }
+            nodes.pass(1_000);
+        };
+        let received = |nodes: &mut Nodes<'_>| {
+            consumers.map(|(client, link)| nodes.mesh[C][client].numbers(link))
+        };
+        nodes.pass(1_000);
+        send(nodes, 0);
+
+        nodes.mesh.without_log = vec![C];
+        nodes.change(A, remove("bob")).unwrap();
+        send(nodes, 1);
+        assert_eq!(received(nodes), [vec![0], vec![0]]);
+
+        nodes.mesh.without_log.clear();
+        nodes.heal();
+        assert_eq!(received(nodes), [vec![0, 1], vec![0]]);
+    });
+}
+
+#[test]
+fn a_lapse_holds_back_sends_and_drops_those_of_a_removed_user() {
+    for is_removed in [false, true] {
+        with_nodes(|nodes| {
+            let bob = nodes.mesh[C].client_as(0, "bob", Some("bob"));
+            let sender = nodes.mesh[C][bob].sender("q");
+            nodes.pass(1_000);
+
+            nodes.isolate(C);
+            nodes.pass(LAPSE_MS);
+            if is_removed {
+                nodes.change(A, remove("bob")).unwrap();
+            }
+            nodes.mesh[C][bob].send(sender, number(0));
+            nodes.pass(LAPSE_MS + TIMEOUT_MS);
+            assert_eq!(nodes.mesh.depths("q"), [0; 3]);
+            assert!(nodes.mesh[C][bob].closed.is_none());
+
+            nodes.heal();
+            let depth: u64 = nodes.mesh.depths("q").iter().sum();
+            assert_eq!(depth, u64::from(!is_removed));
+            assert_eq!(nodes.mesh[C][bob].closed.is_some(), is_removed);
+        });
+    }
 }
 
 #[test]
@@ -127,7 +186,7 @@ fn only_a_user_who_is_added_offline_during_the_outage_is_trusted() {
 }
 
 #[test]
-fn a_right_that_the_node_may_have_missed_is_denied_only_for_now() {
+fn a_request_during_a_lapse_is_judged_by_the_rights_after_it() {
     let run = |mesh: &mut Mesh| {
         let mut nodes = Nodes::start(mesh, users(&[("bob", "other=send")]));
         let bob = nodes.mesh[C].client_as(0, "bob", Some("bob"));
@@ -140,7 +199,17 @@ fn a_right_that_the_node_may_have_missed_is_denied_only_for_now() {
 
         nodes.isolate(C);
         nodes.pass(LAPSE_MS);
-        assert_eq!(attach(&mut nodes), "amqp:precondition-failed");
+        let link = nodes.mesh[C][bob].sender("q");
+        let grant = |all: &mut packhorse_access::Users| {
+            let user = all.get_mut("bob").unwrap();
+            for right in ["send", "create"] {
+                user.grant("q".parse().unwrap(), right.parse().unwrap())
+                    .unwrap();
+            }
+        };
+        nodes.change(A, grant).unwrap();
+        nodes.heal();
+        assert_eq!(state(&mut nodes.mesh[C], bob, link), OPEN);
     };
     mesh(0, 3, |_, _| {}, run);
 }

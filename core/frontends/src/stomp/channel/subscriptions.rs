@@ -405,7 +405,9 @@ impl Channel {
         }
 
         *next_timeout_check_ms = None;
-        let has_unacked = |subscriber, number| unacked.has_up_to(subscriber, number);
+        // The acknowledgements of a paused user are not read.
+        let is_paused = broker.is_paused(&self.session.txns);
+        let has_unacked = |subscriber, number| !is_paused && unacked.has_up_to(subscriber, number);
         let late = timeouts.find_late(
             now_ms,
             unacked.last_number(),
