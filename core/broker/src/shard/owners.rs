@@ -194,6 +194,7 @@ impl Owners {
         if let (Service::Users, ServiceEvent::ReadLeaseChanged) = (service, &event)
             && !self.cx.access.is_open()
         {
+            self.lanes.review();
             self.broker()
                 .follow_pause(|broker, id, event| connections.notify(broker, id, event));
         }

@@ -166,6 +166,7 @@ impl Pairing {
             self.may_send |= peer_is_owner;
             self.may_receive = terms.receives;
         }
+        self.may_send &= !env.cx.is_user_paused(principal);
 
         self.trusts_senders = env.cx.access.is_open()
             || !matches!(principal, Principal::Guest(_)) && has(Right::Manage);
