@@ -102,12 +102,6 @@ fn would_displace(via: &Pairing, queue: &Queue, length: u64) -> bool {
     messages > 0 && is_full
 }
 
-/// Returns whether this node may have missed a revocation that its peer has applied. The peer's
-/// messages could then reach a consumer that has lost its rights.
-fn may_serve_revoked_users(env: &Env<'_>, via: &Pairing) -> bool {
-    !env.cx.is_current() && via.is_node() && !env.cx.access.is_open()
-}
-
 /// Returns whether this node may have missed a deletion of the queue that its peer will not miss.
 /// The peer keeps its messages for an undo, but here they would become dead letters.
 fn may_miss_deletion(env: &Env<'_>, via: &Pairing) -> bool {
@@ -469,7 +463,6 @@ impl Incoming {
         let is_allowed = via.is_some_and(|via| {
             via.restrictions.intake != Intake::Closed
                 && via.is_same_generation()
-                && !may_serve_revoked_users(env, via)
                 && !may_miss_deletion(env, via)
         }) && transfer.number < self.granted;
         if is_allowed && fits && !env.queues.is_sealed(env.id) && env.cx.storage.can_store(length) {
