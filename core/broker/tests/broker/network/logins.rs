@@ -3,7 +3,7 @@
 
 use super::users::{Nodes, add, remove};
 use super::{A, C};
-use crate::permissions::{DENIED, OPEN, state, users};
+use crate::permissions::{DENIED, state, users};
 use crate::world::{Mesh, mesh, number};
 use packhorse_broker::{NetworkCommand, Security, UserCommand};
 
@@ -209,7 +209,7 @@ fn a_request_during_a_lapse_is_judged_by_the_rights_after_it() {
         };
         nodes.change(A, grant).unwrap();
         nodes.heal();
-        assert_eq!(state(&mut nodes.mesh[C], bob, link), OPEN);
+        assert_eq!(state(&mut nodes.mesh[C], bob, link), "open");
     };
     mesh(0, 3, |_, _| {}, run);
 }
