@@ -195,6 +195,8 @@ impl ConsumerRole {
 pub enum Departure {
     /// A consumer with a [role](ConsumerRole) has left by itself, which ends an auto-delete queue.
     Final,
+    /// As `Final`, but messages that the consumer had credit for may not have reached its node.
+    Premature,
     /// A consumer without a role has left by itself. Its protocol has no auto-delete queues, and may
     /// use one consumer per message, so it has not given up the backlog.
     Ordinary,

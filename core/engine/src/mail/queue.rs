@@ -49,6 +49,9 @@ pub enum Request {
     SetRole(ConsumerId, super::ConsumerRole),
     /// Forgets a duplicate id, because its message has become a dead letter.
     FreeId(packhorse_model::DuplicateId),
+    /// Precedes a cancellation: lets the messages arrive that other nodes have for the consumer's
+    /// credit. Always answered by `Settled`.
+    AwaitArrivals(ConsumerId, Receipt),
     /// Withdraws all credit. Always answered by `Halted`.
     Halt {
         consumer: ConsumerId,

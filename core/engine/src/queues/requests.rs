@@ -97,6 +97,9 @@ impl Requests<'_> {
                     driver.forget_id(cx, slot, freed);
                 }
             }
+            Request::AwaitArrivals(consumer, receipt) => {
+                self.consumers(cx).await_arrivals(consumer, receipt)
+            }
             Request::Halt {
                 consumer,
                 answer_to,

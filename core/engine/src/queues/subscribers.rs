@@ -17,9 +17,13 @@ use packhorse_model::{
     SortedSet,
 };
 use packhorse_queue::{
-    self as queue, ConsumerId, ConsumerOptions, DeliveryKey, EarlierDeliveries, Input, Passive,
-    Queue,
+    self as queue, ConsumerId, ConsumerOptions, DeliveryKey, EarlierDeliveries, Gate, Input,
+    Passive, Queue,
 };
+
+/// After this long, the wait before a cancellation may have ended because a node was slow, and not
+/// because it had nothing. The lanes wait as long for a node's answer.
+const SLOW_ARRIVALS_MS: u64 = POLL_WAIT_MS / 2;
 
 #[derive(Debug)]
 struct Subscriber {
@@ -30,6 +34,17 @@ struct Subscriber {
     /// for messages from other brokers.
     further: u32,
     role: Option<ConsumerRole>,
+    /// The wait before the consumer's cancellation may have ended before all messages had arrived.
+    may_miss_messages: bool,
+}
+
+/// A cancellation that waits for the messages of other nodes.
+#[derive(Debug)]
+struct Cancellation {
+    consumer: ConsumerId,
+    receipt: Receipt,
+    /// When the request arrived, in monotonic milliseconds.
+    since_ms: u64,
 }
 
 /// A consumer's request to use up its credit or be told that the queue is empty.
@@ -47,6 +62,7 @@ pub(super) struct Subscribers {
     by_queue: SortedSet<(usize, ConsumerId)>,
     /// The drains that have not been answered.
     drains: SortedMap<ConsumerId, Drain>,
+    cancellations: Vec<Cancellation>,
 }
 
 /// Returns the range of [`Subscribers::by_queue`] that holds the consumers of one queue.
@@ -73,7 +89,7 @@ impl Subscribers {
 
         // Both indexes list the same consumers. Taking the larger reveals a leak in either.
         let consumers = self.by_id.len().max(self.by_queue.len());
-        consumers + self.drains.len() - agent_consumers
+        consumers + self.drains.len() + self.cancellations.len() - agent_consumers
     }
 
     fn insert(&mut self, link: LinkRef, slot: usize, subscription: Subscription) -> ConsumerId {
@@ -85,6 +101,7 @@ impl Subscribers {
             subscription,
             further: 0,
             role: None,
+            may_miss_messages: false,
         };
         self.by_id.insert(id, subscriber);
         self.by_queue.insert((slot, id));
@@ -287,7 +304,12 @@ impl Consumers<'_> {
         self.driver.apply(self.cx, subscriber.slot, input);
 
         if reason != CloseReason::Shutdown {
-            self.on_role_ended(subscriber.slot, subscriber.role, reason);
+            self.on_role_ended(
+                subscriber.slot,
+                subscriber.role,
+                reason,
+                subscriber.may_miss_messages,
+            );
         }
         let id = self.driver.slots[subscriber.slot].id();
         if let Some(tracer) = &mut self.driver.tracer {
@@ -321,13 +343,14 @@ impl Consumers<'_> {
         {
             let slot = subscriber.slot;
             let former = subscriber.role.replace(role);
+            let may_miss_messages = subscriber.may_miss_messages;
             if !role.is_passive() {
                 let queue = self.driver.slots[slot].id();
                 self.cx
                     .outbox
                     .send(REGISTRY, AgentMail::Consumed(queue).into());
             }
-            self.on_role_ended(slot, former, CloseReason::Clean);
+            self.on_role_ended(slot, former, CloseReason::Clean, may_miss_messages);
 
             if let ConsumerRole::Passive(passive) = role {
                 self.driver.slots[slot]
@@ -340,7 +363,13 @@ impl Consumers<'_> {
 
     /// Tells the agent that a consumer has ended or given up `role`, as far as that affects the
     /// queue's expiry (`x-expires`) or automatic deletion.
-    fn on_role_ended(&mut self, slot: usize, role: Option<ConsumerRole>, reason: CloseReason) {
+    fn on_role_ended(
+        &mut self,
+        slot: usize,
+        role: Option<ConsumerRole>,
+        reason: CloseReason,
+        may_miss_messages: bool,
+    ) {
         let queue = &self.driver.slots[slot];
 
         // An idle consumer only holds unacknowledged messages. That keeps a quorum queue in use, so
@@ -363,6 +392,7 @@ impl Consumers<'_> {
 
         let departure = match role {
             _ if self.cx.is_involuntary(reason) => Departure::Involuntary,
+            Some(_) if may_miss_messages => Departure::Premature,
             Some(_) => Departure::Final,
             None => Departure::Ordinary,
         };
@@ -450,9 +480,78 @@ impl Consumers<'_> {
         self.cx.outbox.answer(answer_to, Answer::Halted);
     }
 
-    /// Completes each drain request whose consumer has used up its credit or has no more messages
-    /// to receive.
+    /// Answers `receipt` once a consumer has received what other nodes have for its credit. The
+    /// lanes treat the wait as a drain, but the consumer keeps its credit.
+    pub(super) fn await_arrivals(&mut self, consumer: ConsumerId, receipt: Receipt) {
+        let Some(subscriber) = self.driver.subscribers.by_id.get(&consumer) else {
+            return self.end_wait(receipt);
+        };
+
+        let slot = subscriber.slot;
+        let home = Gate::of(&self.driver.slots[slot]).and_then(|gate| gate.home);
+        let is_at_home = home == Some(self.cx.storage.broker_id());
+        if is_at_home || !self.has_credit(consumer, subscriber) {
+            return self.end_wait(receipt);
+        }
+
+        let since_ms = self.cx.now.mono_ms();
+        let drain = true;
+        self.watches.note_credit(slot, since_ms, drain, || true);
+        self.driver.slots.wake(slot);
+        self.driver.subscribers.cancellations.push(Cancellation {
+            consumer,
+            receipt,
+            since_ms,
+        });
+    }
+
+    fn has_credit(&self, consumer: ConsumerId, subscriber: &Subscriber) -> bool {
+        let queue = &self.driver.slots[subscriber.slot];
+        subscriber.further > 0 || queue.subscribers().credit_of(consumer) > 0
+    }
+
+    fn end_wait(&mut self, Receipt { link, tag }: Receipt) {
+        self.cx.outbox.answer(link, Answer::Settled { tag });
+    }
+
+    #[cold]
+    fn answer_cancellations(&mut self) {
+        for cancellation in std::mem::take(&mut self.driver.subscribers.cancellations) {
+            let Cancellation {
+                consumer,
+                receipt,
+                since_ms,
+            } = cancellation;
+            let Some(subscriber) = self.driver.subscribers.by_id.get(&consumer) else {
+                self.end_wait(receipt);
+                continue;
+            };
+
+            // The link is about to pass on more credit if the queue has used up its read-ahead.
+            let queue = &self.driver.slots[subscriber.slot];
+            let has_credit = self.has_credit(consumer, subscriber);
+            let awaits_link = has_credit && queue.subscribers().credit_of(consumer) == 0;
+            let waited_ms = self.cx.now.mono_ms() - since_ms;
+            if waited_ms < POLL_WAIT_MS
+                && (awaits_link || self.drain_must_wait(consumer, subscriber, since_ms))
+            {
+                self.driver.subscribers.cancellations.push(cancellation);
+                continue;
+            }
+
+            if let Some(subscriber) = self.driver.subscribers.by_id.get_mut(&consumer) {
+                subscriber.may_miss_messages = has_credit && waited_ms >= SLOW_ARRIVALS_MS;
+            }
+            self.end_wait(receipt);
+        }
+    }
+
+    /// Completes each drain request and cancellation whose consumer has used up its credit or has
+    /// no more messages to receive.
     pub fn answer_drains(&mut self) {
+        if !self.driver.subscribers.cancellations.is_empty() {
+            self.answer_cancellations();
+        }
         if self.driver.subscribers.drains.is_empty() {
             return;
         }

@@ -194,6 +194,7 @@ impl Channel {
                 );
             }
             Method::Cancel { consumer, no_wait } => {
+                consumers.await_arrivals(broker, shared, consumer)?;
                 consumers.cancel(broker, shared, consumer);
                 shared.await_cancellations(broker)?;
                 (!no_wait).then_some(Method::CancelOk { consumer })

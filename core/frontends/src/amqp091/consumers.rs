@@ -3,7 +3,7 @@
 //! Deliveries belong to the channel, so a link outlives its consumer until they are acknowledged.
 
 use super::declare::generated_name;
-use super::shared::Shared;
+use super::shared::{Shared, Wait};
 use super::subscriber::{Ledger, MAX_PREFETCH, Mode, Sent, Subscriber, Terms};
 use super::{
     ACCESS_REFUSED, COMMAND_INVALID, NOT_ALLOWED, PRECONDITION_FAILED, Stop, refuse, wire_count,
@@ -14,7 +14,7 @@ use packhorse_content::amqp091::DIRECT_REPLY_TO;
 use packhorse_engine::error::ErrorKind;
 use packhorse_engine::mail::{
     Answer, CloseReason, ConsumerRole, Declaration, LinkRef, PendingConsumer, PendingConsumerKey,
-    QueueAction, Subscription, TxnHandle,
+    QueueAction, Receipt, Subscription, TxnHandle,
 };
 use packhorse_model::{FullName, Outcome, QueueName, QueueType, ReturnCause, SortedMap, SortedSet};
 use packhorse_queue::{ConsumerOptions, Passive};
@@ -162,6 +162,7 @@ impl Consumers {
             pump,
             terms,
             awaits_turn: false,
+            has_awaited_arrivals: false,
         };
         self.all.insert(link.generation, subscriber);
         Ok(link.generation)
@@ -370,6 +371,30 @@ impl Consumers {
             Mode::Fetching(wire_count(ready.messages.saturating_sub(1))),
             no_ack,
         );
+        Ok(())
+    }
+
+    /// Makes a `basic.cancel` in a cluster wait for the messages that a single broker would have
+    /// delivered before it.
+    pub(super) fn await_arrivals(
+        &mut self,
+        broker: &mut Broker<'_>,
+        shared: &mut Shared,
+        tag: &str,
+    ) -> Result<(), Stop> {
+        if broker.env().network.cluster.is_some()
+            && let Some(number) = self.by_tag.get(tag)
+            && let Some(subscriber) = self.all.get_mut(number)
+            && !subscriber.has_awaited_arrivals
+        {
+            subscriber.has_awaited_arrivals = true;
+            let receipt = Receipt {
+                link: shared.session.peer.origin,
+                tag: 0,
+            };
+            subscriber.pump.consumer.await_arrivals(broker, receipt);
+            return shared.retry_after(Wait::Answers(1));
+        }
         Ok(())
     }
 

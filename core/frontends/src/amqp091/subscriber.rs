@@ -166,6 +166,8 @@ pub(super) struct Subscriber {
     pub(super) pump: Pump,
     pub(super) terms: Terms,
     pub(super) awaits_turn: bool,
+    /// The running `basic.cancel` has waited for the messages of other nodes.
+    pub(super) has_awaited_arrivals: bool,
 }
 
 impl Subscriber {

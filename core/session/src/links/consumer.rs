@@ -9,7 +9,7 @@ use crate::cluster::browsing::{ALL_NODES, Holder};
 use bytes::Bytes;
 use packhorse_engine::config::Config;
 use packhorse_engine::mail::{
-    CloseReason, ConsumerRole, Deliver, LinkRef, Request, Subscription, TxnHandle,
+    CloseReason, ConsumerRole, Deliver, LinkRef, Receipt, Request, Subscription, TxnHandle,
 };
 use packhorse_model::{
     Content, HeadFlags, Outcome, QueueId, QueueType, Resident, ReturnCause, Sequence, TxnId,
@@ -211,6 +211,12 @@ impl Consumer {
             answer_to,
         };
         broker.request(self.queue, halt);
+    }
+
+    /// Asks the queue to answer `receipt` once the messages have arrived that other nodes have for
+    /// this consumer's credit.
+    pub fn await_arrivals(&self, broker: &mut Broker<'_>, receipt: Receipt) {
+        broker.request(self.queue, Request::AwaitArrivals(self.id, receipt));
     }
 
     /// Lets the next [`Consumer::pass_credit`] reach the queue.

@@ -25,6 +25,8 @@ pub(super) struct QueueRemoval {
     pub(super) untouched: Option<Condition>,
     /// The queue that a single broker is evicting. The task lasts until the name is free.
     pub(super) evicted: Option<QueueId>,
+    /// The last consumer of an auto-delete queue may have missed messages that it had credit for.
+    pub(super) is_premature: bool,
 }
 
 impl QueueRemoval {
@@ -168,7 +170,7 @@ impl QueueRemoval {
         let is_assumed_empty = matches!(request.action, QueueAction::Delete { if_empty: true, .. })
             && unacknowledged > 0;
 
-        if has_lost_client || is_assumed_empty {
+        if has_lost_client || is_assumed_empty || self.is_premature {
             self.delete_queue(request, broker, Some(counted), Disposal::DeadLetter)
         } else if force {
             self.delete_queue(request, broker, Some(counted), Disposal::Discard)

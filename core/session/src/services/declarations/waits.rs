@@ -171,8 +171,8 @@ impl Declarations {
         };
         let is_auto_delete = declared.auto_delete;
 
-        if is_auto_delete && how == Departure::Final {
-            self.collect(broker, name);
+        if is_auto_delete && matches!(how, Departure::Final | Departure::Premature) {
+            self.collect(broker, name, how);
         } else if was_recorded {
             let may_return = is_auto_delete || how == Departure::Involuntary;
             let state = if may_return {
@@ -185,16 +185,17 @@ impl Declarations {
     }
 
     /// Deletes an auto-delete queue, unless another node has a consumer.
-    fn collect(&mut self, broker: &mut Broker<'_>, name: QueueName) {
+    fn collect(&mut self, broker: &mut Broker<'_>, name: QueueName, how: Departure) {
         // A change of the state that is still under way is no use by another client.
         let is_recording = self
             .first_of(&name)
             .is_some_and(|id| matches!(self.tasks[&id].request.action, QueueAction::Record(_)));
-        let task = if is_recording {
+        let mut task = if is_recording {
             Task::of_broker(name, QueueAction::Collect)
         } else {
             Task::if_unused(broker, name, QueueAction::Collect)
         };
+        task.removal.is_premature = how == Departure::Premature;
         self.add(broker, task);
     }
 

@@ -1,7 +1,9 @@
 //! Auto-delete queues whose last consumer's node does not delete them.
 
 use super::{A, B, C, Client, cluster, heal, isolate, run};
-use crate::world::Mesh;
+use crate::address_settings::change;
+use crate::network::{run_in_cluster, share_database};
+use crate::world::{Mesh, meshes};
 
 const MINUTE_MS: u64 = 60_000;
 
@@ -479,5 +481,74 @@ fn a_cancellation_leaves_the_queue_to_a_consumer_whose_node_is_unreachable() {
         restart(mesh, C);
         heal(mesh);
         run(mesh, A, "consume q +no-ack", "x");
+    });
+}
+
+/// Runs a test on both stores, with an auto-delete queue whose consumer on A needs no
+/// acknowledgements.
+fn with_consumer_on_a(home: &str, test: impl Fn(&mut Mesh, &mut Client)) {
+    for has_database in [false, true] {
+        meshes(3, |mesh| {
+            if has_database {
+                share_database(mesh);
+            }
+            run_in_cluster(mesh, |mesh| {
+                run(mesh, A, DECLARE, "");
+                mesh.execute(A, change("q", &format!("home={home}")));
+                let mut consumer = Client::connect(mesh, A);
+                consumer.expect(mesh, "bind amq.direct q k; consume q +no-ack", "");
+                mesh.pass(1_000);
+
+                test(mesh, &mut consumer);
+                run(mesh, B, "count q", "404");
+            });
+        });
+    }
+}
+
+fn hundred_bodies() -> String {
+    Vec::from_iter((0..100).map(|n| format!("m{n}"))).join(" ")
+}
+
+fn commit_on_b(mesh: &mut Mesh) {
+    let commands = format!("transacted; send amq.direct k {}; commit", hundred_bodies());
+    Client::connect(mesh, B).write(mesh, &commands);
+    mesh.pass(100);
+}
+
+#[test]
+fn a_cancelling_consumer_gets_what_was_committed_on_another_node() {
+    for home in ["a", "b", "c"] {
+        with_consumer_on_a(home, |mesh, consumer| {
+            commit_on_b(mesh);
+            consumer.expect(mesh, "unbind amq.direct q k; cancel q", &hundred_bodies());
+        });
+    }
+}
+
+#[test]
+fn a_cancellation_waits_for_the_messages_of_the_home() {
+    with_consumer_on_a("b", |mesh, consumer| {
+        mesh.muted = vec![B];
+        commit_on_b(mesh);
+        consumer.expect(mesh, "cancel q", "");
+
+        mesh.muted.clear();
+        consumer.expect(mesh, "", &hundred_bodies());
+    });
+}
+
+#[test]
+fn messages_that_are_too_late_for_a_cancellation_become_dead_letters() {
+    with_consumer_on_a("b", |mesh, consumer| {
+        mesh.muted = vec![B];
+        commit_on_b(mesh);
+        consumer.write(mesh, "cancel q");
+        mesh.pass(1_200);
+
+        mesh.muted.clear();
+        mesh.pass(5_000);
+        assert_eq!(consumer.read(mesh), "");
+        assert_eq!(mesh.depths("DLQ").iter().sum::<u64>(), 100);
     });
 }
