@@ -126,13 +126,13 @@ fn a_node_that_is_cut_off_is_named_and_admits_nobody(cluster: &Cluster) {
         assert_eq!(problem["code"], "not-current", "{resource}: {problem}");
     }
 
-    // Without its database, a node can store nothing.
+    cluster.heal();
+    cluster.await_health();
+
+    // The connection was only paused. A node without its database is suspended, which closes it.
     if cluster.database.is_none() {
         assert!(established.publish("", "known", "text").is_some());
     }
-
-    cluster.heal();
-    cluster.await_health();
     assert_all_answer(cluster, &token, 401);
     assert!(!cluster.cli(C, "permission list bob").contains("payroll"));
 }
