@@ -603,7 +603,7 @@ impl Lanes {
             ),
             (
                 "lane visit schedule",
-                self.shared.visit_schedule.len() + self.shared.starved.len(),
+                self.shared.visit_schedule.backlog() + self.shared.starved.len(),
             ),
             ("propagation waiters", self.topics.propagation.len()),
         ]

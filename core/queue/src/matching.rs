@@ -218,15 +218,13 @@ impl Matching {
         })
     }
 
-    /// Returns whether ready entries may be left over although a consumer has credit.
+    /// Returns whether ready entries may be left over although a consumer has credit, apart from those that
+    /// a gate keeps from it.
     pub(crate) fn is_selective(&self, exclusions: &Exclusions) -> bool {
         let Some(matcher) = &self.matcher else {
             return false;
         };
-        matcher.members.with_selector() > 0
-            || matcher.groups.has_parked()
-            || matcher.is_gated()
-            || !exclusions.is_empty()
+        matcher.members.with_selector() > 0 || matcher.groups.has_parked() || !exclusions.is_empty()
     }
 
     /// Tells the matcher that an entry has become ready. An entry of a group creates the matcher if

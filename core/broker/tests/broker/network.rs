@@ -138,6 +138,23 @@ fn send(mesh: &mut Mesh, node: usize, queue: &str, messages: impl IntoIterator<I
     mesh[node][c].close();
 }
 
+/// Sends messages whose confirms wait for a home. Returns the producer and its link.
+fn offer(
+    mesh: &mut Mesh,
+    node: usize,
+    queue: &str,
+    messages: impl IntoIterator<Item = Msg>,
+) -> (world::C, usize) {
+    let c = mesh[node].client("waiting producer");
+    let s = mesh[node][c].sender(queue);
+    for message in messages {
+        mesh[node][c].send(s, message.bytes());
+    }
+    mesh.pass(100);
+    assert_eq!(mesh[node][c].confirmed(s).len(), 0);
+    (c, s)
+}
+
 fn limit(mesh: &mut Mesh, node: usize, queue: &str, max_messages: u64) {
     let limits = QueueLimits {
         max_messages: Some(max_messages),

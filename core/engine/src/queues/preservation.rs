@@ -143,7 +143,7 @@ impl Survey {
     /// Returns whether copies that are duplicates or out of order could push a persistent message out.
     fn may_displace(&self, queue: &Queue) -> bool {
         // A home takes the copies even if it is full.
-        Gate::is_homed(queue) || self.last_persistent.is_some()
+        Gate::follows(queue.indexed()) || self.last_persistent.is_some()
     }
 }
 

@@ -11,7 +11,7 @@ use packhorse_engine::queues::{POLL_WAIT_MS, capacity_for_peers};
 use packhorse_lane::Tag;
 use packhorse_lane::wire::{LaneRefusal, Shortage};
 use packhorse_model::{OnFull, QueueName, sort_by};
-use packhorse_queue::Queue;
+use packhorse_queue::{Gate, Queue};
 
 /// How often a waiting poll is looked at again, for its timeouts.
 const POLL_CHECK_MS: u64 = 100;
@@ -27,7 +27,7 @@ impl QueueLanes {
             .iter_mut()
             .map(|lane| lane.count_unflushed(env))
             .sum();
-        let supplied = env.ready().saturating_sub(self.activity.demand.unwanted) + unflushed;
+        let supplied = self.ready_for_consumers(env) + unflushed;
 
         for at in 0..self.pairings.len() {
             self.renew_selectors(env, at);
@@ -41,6 +41,20 @@ impl QueueLanes {
             env.revisit_at(env.now_ms() + POLL_CHECK_MS);
         }
         holds_drains
+    }
+
+    /// Returns how many ready messages will use the credit of the local consumers.
+    #[inline]
+    fn ready_for_consumers(&self, env: &Env<'_>) -> u64 {
+        // Those that have yet to pass the home will not, and there is no count of them.
+        let has_sent_all = |to: &Pairing| to.restrictions.flow == Flow::Pushed && to.backlog == 0;
+        let follows = env
+            .queue()
+            .is_some_and(|queue| Gate::follows(queue.indexed()));
+        if follows && !self.pairings.iter().any(has_sent_all) {
+            return 0;
+        }
+        env.ready().saturating_sub(self.activity.demand.unwanted)
     }
 
     /// Tells each peer the queue's supply and demand. For a plain AMQP peer, which has no adverts,

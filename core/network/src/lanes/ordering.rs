@@ -388,10 +388,10 @@ impl OrderState {
     /// Expiry resumes after a grace period, or consumers would get messages of any age.
     fn update_sparing(&mut self, visit: &mut Visit<'_, '_>, is_homed: bool) {
         let (decides, reaches_home) = match &self.role {
-            Role::Home(home) => (
-                !self.awaits_log(visit.env.cx) && !home.is_rearranging(),
-                false,
-            ),
+            Role::Home(home) => {
+                let is_sure = !self.awaits_log(visit.env.cx) && !home.is_rearranging();
+                (is_sure && !self.loans.has_absent_borrower(visit), false)
+            }
             Role::Follower { home, .. } => (visit.is_bridged(), visit.node(*home).is_some()),
             Role::NoHome | Role::Yielded => (!is_homed, false),
         };
@@ -416,7 +416,12 @@ impl OrderState {
         };
 
         // A poll on another node must not end while messages may be about to reach it.
-        let may_supply = !decides && has_messages && !matches!(self.role, Role::Follower { .. });
+        let is_withholding = match &self.role {
+            Role::Home(home) => home.is_rearranging() || self.awaits_log(visit.env.cx),
+            Role::Follower { .. } => false,
+            Role::NoHome | Role::Yielded => is_homed,
+        };
+        let may_supply = is_withholding && (has_messages || self.loans.open().next().is_some());
         for pairing in visit.nodes_mut() {
             pairing.restrictions.may_supply = may_supply;
         }
@@ -427,7 +432,9 @@ impl OrderState {
     fn update_confirms(&self, visit: &mut Visit<'_, '_>) {
         let home = visit.gate.home;
         let is_here = home == Some(visit.env.broker());
-        let holds_confirms = visit.gate.is_homed && (!is_here || self.tenure.is_leased());
+        let is_closed = matches!(&self.role, Role::Home(home) if home.is_closed());
+        let holds_confirms =
+            visit.gate.is_homed && (!is_here || is_closed || self.tenure.is_leased());
 
         if !holds_confirms || visit.is_bridged() {
             visit.queue_lanes.unconfirmed.release_all(visit.env.cx);

@@ -262,11 +262,17 @@ impl Pairing {
             Some(LaneRefusal::Closing)
         } else if !self.may_receive {
             Some(LaneRefusal::Unauthorized)
-        } else if env.shared.draining && self.restrictions.intake != Intake::Returned {
+        } else if env.shared.draining && !self.receives_during_drain() {
             Some(LaneRefusal::Draining)
         } else {
             None
         }
+    }
+
+    /// Returns whether a draining node still takes this peer's messages. Producers wait for a home, so it
+    /// does until the last step of its handover.
+    fn receives_during_drain(&self) -> bool {
+        self.restrictions.report.is_home && self.restrictions.intake != Intake::Closed
     }
 
     /// Returns whether a node that shuts down still takes this peer's messages. It borrows nothing

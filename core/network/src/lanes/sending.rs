@@ -10,7 +10,7 @@ use super::selection::{Local, Rules};
 use super::{Env, deleted};
 use packhorse_lane::wire::{LaneRefusal, Shortage};
 use packhorse_model::{BrokerId, LaneId, LaneRole, QueueKind, QueueName};
-use packhorse_queue::{Backlog, Queue};
+use packhorse_queue::{Backlog, Gate, Queue, Serving};
 
 /// How long an on-demand bridge leaves messages to local consumers.
 const BRIDGE_DELAY_MS: u64 = 100;
@@ -453,7 +453,9 @@ impl QueueLanes {
 
         // The peer gets what exceeds the local credit, once the local consumers have been behind
         // for a while. Their credit does not count if they refuse all ready messages.
-        let refuses = self.activity.refusing_ms.is_some();
+        let is_gated = |gate: &Gate| gate.serving != Serving::All || gate.only_from.is_some();
+        let refuses = self.activity.refusing_ms.is_some()
+            || env.queue().and_then(Gate::of).is_some_and(is_gated);
         let local_credit = if refuses {
             0
         } else {
@@ -473,7 +475,8 @@ impl QueueLanes {
         match &env.cx.network.cluster {
             Some(cluster)
                 if cluster.redistribution_delay_ms <= BRIDGE_DELAY_MS
-                    && has_successor(&self.activity, pairing) =>
+                    && (pairing.restrictions.report.is_home
+                        || has_successor(&self.activity, pairing)) =>
             {
                 0
             }

@@ -84,6 +84,11 @@ impl VisitSchedule {
         }
     }
 
+    /// Returns how many queues wait for a visit, without those that have only a timer.
+    pub(super) fn backlog(&self) -> usize {
+        self.due.len()
+    }
+
     pub(super) fn len(&self) -> usize {
         self.due.len() + self.timers.len()
     }

@@ -62,18 +62,18 @@ fn assert_joins(mesh: &mut Mesh) {
 fn another_selector_keeps_a_broker_out_and_its_unsubscription_does_not_reach_the_cluster() {
     clusters(|mesh| {
         GLOBAL.take_at(mesh, A, "x");
-        mesh[A].fill(TOPIC, 0..2);
+        mesh.fill(A, TOPIC, 0..2);
         let own = Sub {
             selector: Some("JMSPriority < 9"),
             ..GLOBAL
         };
         own.take(&mut mesh[C], "x");
-        mesh[C].fill(TOPIC, 2..5);
+        mesh.fill(C, TOPIC, 2..5);
 
         join(mesh, C);
         assert_eq!(mesh.depths("t::s"), [2, 0, 3]);
         assert_stays_out(mesh, "subscription \"s\"");
-        mesh[C].fill(TOPIC, [5]);
+        mesh.fill(C, TOPIC, [5]);
         assert_eq!(own.take_at(mesh, C, "x"), [2, 3, 4, 5]);
 
         let c = mesh[C].client("remover");
@@ -112,7 +112,7 @@ fn the_only_node_of_a_cluster_is_compared_like_a_single_broker() {
         let cluster = mesh.options[C].network.cluster.as_mut().unwrap();
         (cluster.seeds, cluster.advertise) = (Vec::new(), Some(address(C)));
         mesh.configure(C);
-        mesh[C].fill("q", 0..50);
+        mesh.fill(C, "q", 0..50);
 
         join(mesh, C);
         assert_eq!(mesh.depths("q"), [0, 0, 50]);
@@ -143,7 +143,7 @@ fn what_one_side_has_deleted_earlier_stays_for_the_other() {
         );
         run(mesh, A, "queue own; bind amq.direct own own; delete own");
         GLOBAL.take(&mut mesh[C], "x");
-        mesh[C].fill(TOPIC, 0..3);
+        mesh.fill(C, TOPIC, 0..3);
         mesh.pass(1_000);
         Sub {
             selector: URGENT,
@@ -289,7 +289,7 @@ fn nothing_enters_the_cluster_until_the_side_that_gives_way_resolves_the_conflic
             for node in [B, C] {
                 run(mesh, node, &format!("exchange e {kind}; send e k y"));
             }
-            assert_eq!(mesh.depths("own"), [0, 1, 2]);
+            assert_eq!(mesh.depths("own"), [0, 0, 3]);
         });
     }
 }

@@ -94,7 +94,7 @@ fn the_delivery_limit_and_dead_letter_queue_apply_on_the_consumers_node() {
             A,
             declaration("orders", "max_deliveries=2 dead_letter=orders.dead"),
         );
-        mesh[A].fill("orders", [1]);
+        mesh.fill(A, "orders", [1]);
         let c = mesh[B].client("consumer");
         let r = mesh[B][c].receiver("orders", 10);
         for delivery in 0..2 {
@@ -144,8 +144,8 @@ fn a_node_that_is_cut_off_changes_nothing_but_creates_queues_on_first_use() {
         isolate(mesh, C);
         mesh.execute(A, declaration("used", "max_deliveries=2"));
 
-        mesh[C].fill("used", [1]);
-        mesh[C].fill("new", [2]);
+        mesh.fill(C, "used", [1]);
+        mesh.fill(C, "new", [2]);
         let again = mesh.execute(C, declaration("old", "max_deliveries=2"));
         assert!(!matches!(again, Reply::Refused(_)), "{again:?}");
         assert_unavailable(&mesh.execute(C, declaration("declared", "max_deliveries=3")));
@@ -193,7 +193,7 @@ fn an_idle_queue_returns_with_the_messages_of_a_node_that_was_down() {
             A,
             declaration("q", "auto_delete=true auto_delete_delay_ms=5000"),
         );
-        mesh[C].fill("q", [1]);
+        mesh.fill(C, "q", [1]);
         isolate(mesh, C);
         mesh.pass(50_000);
         assert_eq!(exists(mesh, "q"), [true; 3]);
@@ -231,8 +231,8 @@ fn any_node_unsubscribes_and_a_late_node_follows() {
     meshes(3, |mesh| {
         join(mesh);
         GLOBAL.take_at(mesh, A, "x");
-        mesh[A].fill(TOPIC, [0]);
-        mesh[C].fill(TOPIC, [1]);
+        mesh.fill(A, TOPIC, [0]);
+        mesh.fill(C, TOPIC, [1]);
 
         isolate(mesh, C);
         assert_eq!(unsubscribe(mesh, B), "");
@@ -268,7 +268,7 @@ fn a_node_that_is_cut_off_neither_unsubscribes_nor_unbinds_whatever_its_clock_sa
         );
         assert_ne!(rabbit.exchange(&mut mesh[C], ""), "");
 
-        mesh[A].fill(TOPIC, [0]);
+        mesh.fill(A, TOPIC, [0]);
         heal(mesh);
         assert_eq!(GLOBAL.take_at(mesh, C, "x"), [0]);
         Rabbit::connect(&mut mesh[C]).expect(&mut mesh[C], "send amq.direct k x", "");
@@ -292,9 +292,10 @@ fn an_operator_needs_force_to_delete_a_subscription_with_messages_on_another_nod
         (of_topic, "topic-in-use"),
     ] {
         meshes(3, |mesh| {
+            mesh.spread();
             join(mesh);
             GLOBAL.take_at(mesh, A, "x");
-            mesh[C].fill(TOPIC, 0..2);
+            mesh.fill(C, TOPIC, 0..2);
 
             assert_eq!(refusal(mesh, B, Command::Topics(deletion(false))), code);
             assert_eq!(mesh.depths("t::s"), [0, 0, 2]);
@@ -313,9 +314,10 @@ fn an_operator_needs_force_to_delete_a_subscription_with_messages_on_another_nod
 #[test]
 fn a_subscription_is_not_deleted_as_empty_while_a_stopped_node_has_its_messages() {
     meshes(3, |mesh| {
+        mesh.spread();
         join(mesh);
         GLOBAL.take_at(mesh, A, "x");
-        mesh[C].fill(TOPIC, 0..300);
+        mesh.fill(C, TOPIC, 0..300);
         mesh[C].stop();
         mesh.run();
         isolate(mesh, C);
@@ -339,7 +341,7 @@ fn a_replaced_subscription_gets_none_of_a_late_nodes_old_messages() {
     meshes(3, |mesh| {
         join(mesh);
         GLOBAL.take_at(mesh, A, "x");
-        mesh[C].fill(TOPIC, 0..3);
+        mesh.fill(C, TOPIC, 0..3);
         isolate(mesh, C);
         let urgent = Sub {
             selector: URGENT,
@@ -386,7 +388,7 @@ fn a_subscriber_gets_what_is_published_right_after_its_attach_also_round_a_broke
             mesh.turn();
             mesh[B][c].links[link].attached
         }));
-        mesh[C].fill(TOPIC, 0..3);
+        mesh.fill(C, TOPIC, 0..3);
         mesh[B][c].credit(link, 10);
         mesh.pass(1_000);
         assert_eq!(mesh[B][c].numbers(link), [0, 1, 2]);
@@ -399,7 +401,7 @@ fn the_guest_of_a_node_that_has_not_joined_cannot_replace_a_subscription() {
         mesh.isolated.push(C);
         join(mesh);
         GLOBAL.take_at(mesh, A, "x");
-        mesh[A].fill(TOPIC, [0]);
+        mesh.fill(A, TOPIC, [0]);
         let urgent = Sub {
             selector: URGENT,
             ..GLOBAL

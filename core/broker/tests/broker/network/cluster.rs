@@ -61,7 +61,7 @@ fn right_and_wrong_secrets_wait_for_the_login_throttle() {
     for (secret, moved) in [("guess", 0), (SECRET, 3)] {
         meshes(2, |mesh| {
             mesh.join(A, "main", SECRET);
-            mesh[A].fill("q", 0..3);
+            mesh.fill(A, "q", 0..3);
             mesh[A].held_logins = Some(Vec::new());
             mesh.join(B, "main", secret);
             assert_eq!(mesh.consume(B, "q", 100), []);
@@ -79,7 +79,7 @@ fn right_and_wrong_secrets_wait_for_the_login_throttle() {
 fn a_wrong_secret_or_cluster_is_named_and_moves_nothing() {
     meshes(2, |mesh| {
         mesh.join(A, "main", SECRET);
-        mesh[A].fill("q", 0..3);
+        mesh.fill(A, "q", 0..3);
         for (name, secret, code) in [
             ("main", "guess", "wrong-secret"),
             ("other", SECRET, "wrong-cluster"),
@@ -99,17 +99,18 @@ fn a_wrong_secret_or_cluster_is_named_and_moves_nothing() {
 }
 
 #[test]
-fn shares_follow_credit_and_local_consumers_come_first() {
+fn shares_of_a_spread_queue_follow_credit_and_local_consumers_come_first() {
     clusters(|mesh| {
+        mesh.spread();
         let consumers = [(A, 10), (B, 600), (C, 7)].map(|(node, credit)| {
             let c = mesh[node].client("consumer");
             (node, c, mesh[node][c].receiver("q", credit))
         });
         mesh.pass(1_000);
-        mesh[A].fill("q", 0..10);
+        mesh.fill(A, "q", 0..10);
         mesh.pass(1_000);
         assert_eq!(mesh.depths("q"), [10, 0, 0]);
-        mesh[A].fill("q", 10..1_000);
+        mesh.fill(A, "q", 10..1_000);
         mesh.pass(10_000);
         assert_eq!(
             consumers.map(|(node, c, r)| mesh[node][c].numbers(r).len()),
@@ -126,7 +127,7 @@ fn shares_follow_credit_and_local_consumers_come_first() {
 #[test]
 fn a_browser_or_a_consumer_without_credit_draws_nothing() {
     clusters(|mesh| {
-        mesh[A].fill("q", 0..5);
+        mesh.fill(A, "q", 0..5);
         let browser = mesh[B].client("browser");
         let idle = mesh[C].client("idle");
         let b = mesh[B][browser].browser("q", 1_000);
@@ -153,12 +154,12 @@ fn poll(mesh: &mut Mesh, node: usize) -> Vec<u64> {
 #[test]
 fn every_poll_finds_a_message_of_another_node() {
     clusters(|mesh| {
-        mesh[A].fill("q", 0..3);
+        mesh.fill(A, "q", 0..3);
         assert_eq!(
             [B, C, B, C].map(|node| poll(mesh, node)),
             [vec![0], vec![1], vec![2], vec![]]
         );
-        mesh[A].fill("q", 3..4);
+        mesh.fill(A, "q", 3..4);
         assert_eq!(poll(mesh, C), [3]);
     });
 }
@@ -179,7 +180,7 @@ fn a_silent_node_delays_only_the_first_poll() {
 #[ignore = "needs an optimized build"]
 fn bouncing_messages_slow_down_and_raise_an_alarm_but_still_move() {
     clusters(|mesh| {
-        mesh[A].fill("q", 0..1);
+        mesh.fill(A, "q", 0..1);
         for node in [B, A].into_iter().cycle().take(30) {
             let c = mesh[node].client("flapping");
             mesh[node][c].receiver("q", 1);
@@ -202,16 +203,17 @@ fn bouncing_messages_slow_down_and_raise_an_alarm_but_still_move() {
 #[test]
 fn a_drain_empties_the_node_in_order_and_closes_its_lanes() {
     clusters(|mesh| {
+        mesh.spread();
         crate::address_settings::set_rules(
             &mut mesh[A],
             &[("limited", "max_messages=4 full=reject")],
         );
-        mesh[A].fill("visiting", 0..5);
+        mesh.fill(A, "visiting", 0..5);
         let c = mesh[B].client("holder");
         mesh[B][c].receiver("visiting", 3);
         ["q", "limited"]
             .into_iter()
-            .for_each(|queue| mesh[B].fill(queue, 0..50));
+            .for_each(|queue| mesh.fill(B, queue, 0..50));
 
         mesh.ask(B, NetworkCommand::ClusterDrain(true)).unwrap();
         assert_eq!(
@@ -236,7 +238,7 @@ fn an_idle_lane_of_a_removed_bridge_does_not_hold_up_a_drain() {
         [A, B]
             .into_iter()
             .for_each(|node| mesh.join(node, "main", SECRET));
-        mesh[C].fill("q", 0..3);
+        mesh.fill(C, "q", 0..3);
         mesh.bridge(B, C, |bridge| bridge.direction = BridgeDirection::Pull);
         mesh.crash(B);
         mesh.ask(B, NetworkCommand::BridgeRemove("c".into()))
@@ -252,7 +254,7 @@ fn an_idle_lane_of_a_removed_bridge_does_not_hold_up_a_drain() {
 #[test]
 fn a_message_that_is_undeliverable_here_moves_on_and_blocks_no_other() {
     clusters(|mesh| {
-        mesh[A].fill("q", 0..2);
+        mesh.fill(A, "q", 0..2);
         let c = mesh[B].client("choosy");
         let r = mesh[B][c].receiver("q", 1);
         mesh.run();
@@ -282,7 +284,7 @@ fn a_drain_waits_for_a_configured_bridge_that_the_other_nodes_lack() {
 
             ["q", "other"]
                 .into_iter()
-                .for_each(|queue| mesh[B].fill(queue, 0..5));
+                .for_each(|queue| mesh.fill(B, queue, 0..5));
             mesh.ask(B, NetworkCommand::ClusterDrain(true)).unwrap();
             assert_eq!(
                 [mesh.depths("q"), mesh.depths("other")],

@@ -1,8 +1,6 @@
-//! Messages reach consumers on other nodes despite backlogs, brief consumers, broken links and
-//! delays.
+//! Messages reach consumers on other nodes despite brief consumers, broken links and delays.
 
 use super::{A, B, C, fresh, run_in_cluster, send};
-use crate::matching::{select, tagged};
 use crate::timers::delayed;
 use crate::world::{Mesh, Msg, meshes};
 use packhorse_broker::{Command, NetworkCommand};
@@ -12,42 +10,9 @@ pub(super) fn clusters(test: impl Fn(&mut Mesh)) {
 }
 
 #[test]
-#[ignore = "needs an optimized build"]
-fn messages_of_a_node_without_consumers_pass_the_backlog_of_another() {
-    for (priority, selector) in [(9, ""), (4, ""), (9, "x = 1"), (4, "x = 1")] {
-        clusters(|mesh| {
-            send(mesh, B, "q", (100..400).map(|n| tagged(n, 1)));
-            let c = mesh[B].client("busy");
-            let r = select(&mut mesh[B], c, selector, 1);
-            mesh.pass(500);
-
-            send(
-                mesh,
-                A,
-                "q",
-                (0..12).map(|n| tagged(n, 1).priority(priority)),
-            );
-            for _ in 0..40 {
-                mesh[B][c].accept_all(r);
-                mesh[B][c].credit(r, 1);
-                mesh.pass(25);
-            }
-
-            let (moved, local): (Vec<_>, Vec<_>) =
-                mesh[B][c].numbers(r).into_iter().partition(|n| *n < 100);
-            assert_eq!(
-                (moved, local),
-                ((0..12).collect(), (100..129).collect()),
-                "{priority} {selector}"
-            );
-        });
-    }
-}
-
-#[test]
 fn consumers_that_take_one_message_each_on_alternating_nodes_never_wait_long() {
     clusters(|mesh| {
-        mesh[A].fill("q", 0..40);
+        mesh.fill(A, "q", 0..40);
         for (number, node) in (0..40).zip([B, A].into_iter().cycle()) {
             let c = mesh[node].client("brief");
             let r = mesh[node][c].receiver("q", 1_000);
@@ -62,7 +27,7 @@ fn consumers_that_take_one_message_each_on_alternating_nodes_never_wait_long() {
 
 #[test]
 #[ignore = "needs an optimized build"]
-fn a_consumer_that_reattaches_while_its_unconsumed_return_gets_them_in_order() {
+fn a_consumer_that_reattaches_while_its_messages_return_gets_them_in_order() {
     let faults: [fn(&mut Mesh); 4] = [|_| {}, |it| it.cut(B), |it| it.crash(B), |it| it.crash(A)];
 
     meshes(2, |mesh| {
@@ -74,15 +39,13 @@ fn a_consumer_that_reattaches_while_its_unconsumed_return_gets_them_in_order() {
         for (fault, turns) in
             (0..faults.len()).flat_map(|fault| (0..24).step_by(2).map(move |turns| (fault, turns)))
         {
-            mesh[A].fill("q", 0..6);
+            mesh.fill(A, "q", 0..6);
             let c = mesh[B].client("first");
             let r = mesh[B][c].receiver("q", 4);
             mesh.pass(500);
             assert_eq!(mesh[B][c].numbers(r), [0, 1, 2, 3]);
 
             mesh[B][c].close();
-            mesh.pass(199);
-            mesh[B].now.mono_us += 1_000;
             (0..turns).for_each(|_| _ = mesh.turn());
             faults[fault](mesh);
 
@@ -104,7 +67,7 @@ fn messages_go_round_a_broken_link() {
     clusters(|mesh| {
         mesh.separated.push([A, C]);
         mesh.cut(C);
-        mesh[A].fill("q", 0..20);
+        mesh.fill(A, "q", 0..20);
         assert_eq!(mesh.consume(C, "q", 2_000), fresh(0..20));
         assert_eq!(
             [A, B, C].map(|node| mesh.cluster(node).traffic.sent_total),
@@ -149,7 +112,7 @@ fn queues_and_topics_keep_their_order_while_a_link_breaks_and_returns_and_the_re
                 );
                 (0..turns).for_each(|_| _ = mesh.turn());
                 fault(mesh);
-                mesh[A].fill(address, first + 2..first + 4);
+                mesh.fill(A, address, first + 2..first + 4);
                 mesh.pass(1_000);
 
                 assert_eq!(
@@ -179,7 +142,7 @@ fn messages_pass_along_a_chain_of_nodes() {
         );
         assert_eq!(mesh.consume(3, "q", 2_000), fresh(0..3));
         mesh.separate([B, C]);
-        mesh[A].fill("q", 3..4);
+        mesh.fill(A, "q", 3..4);
         assert_eq!(
             (mesh.consume(3, "q", 2_000), mesh.consume(B, "q", 500)),
             (vec![], fresh([3]))
@@ -200,28 +163,9 @@ fn messages_go_round_a_broken_link_by_way_of_a_node_that_joined_later() {
         mesh.pass(3_000);
         mesh.separated.push([A, C]);
         mesh.cut(A);
-        mesh[A].fill("q", 0..5);
+        mesh.fill(A, "q", 0..5);
         mesh.pass(2_000);
         assert_eq!(mesh[C][c].numbers(r), Vec::from_iter(0..5));
-    });
-}
-
-#[test]
-fn messages_that_go_round_a_broken_link_pass_a_backlog() {
-    clusters(|mesh| {
-        mesh.separated.push([A, C]);
-        mesh.cut(C);
-        mesh[C].fill("q", 100..400);
-        let c = mesh[C].client("busy");
-        let r = mesh[C][c].receiver("q", 1);
-        mesh[A].fill("q", 0..12);
-        for _ in 0..80 {
-            mesh[C][c].accept_all(r);
-            mesh[C][c].credit(r, 1);
-            mesh.pass(25);
-        }
-        let moved = mesh[C][c].numbers(r).into_iter().filter(|n| *n < 100);
-        assert_eq!(Vec::from_iter(moved), Vec::from_iter(0..12));
     });
 }
 

@@ -5,10 +5,11 @@ mod failures;
 mod freed_ids;
 mod generations;
 mod in_transit;
+mod one_broker;
 mod overflow;
 
 use super::fairness::clusters;
-use super::{A, B, C, fresh, send};
+use super::{A, B, C, fresh, offer, send};
 use crate::coordinator;
 use crate::matching::{grouped, select, tagged};
 use crate::world::{self, Mesh, Msg, meshes};
@@ -73,6 +74,15 @@ fn declare(mesh: &mut Mesh, settings: &[(&str, &str)]) {
 
 fn fill(mesh: &mut Mesh, node: usize, numbers: impl IntoIterator<Item = u64>) {
     send(mesh, node, "q", numbers.into_iter().map(Msg::new));
+}
+
+/// As [`fill`], while the home cannot confirm the messages.
+fn fill_unconfirmed(
+    mesh: &mut Mesh,
+    node: usize,
+    numbers: impl IntoIterator<Item = u64>,
+) -> (world::C, usize) {
+    offer(mesh, node, "q", numbers.into_iter().map(Msg::new))
 }
 
 fn isolate(mesh: &mut Mesh, node: usize) {
@@ -210,9 +220,8 @@ fn a_partition_makes_no_second_owner() {
     clusters(|mesh| {
         declare(mesh, &[]);
         isolate(mesh, C);
-        [(B, 0..5), (C, 5..10)]
-            .into_iter()
-            .for_each(|(node, numbers)| fill(mesh, node, numbers));
+        fill(mesh, B, 0..5);
+        fill_unconfirmed(mesh, C, 5..10);
         let [cut_off, owner] = [C, B].map(|node| Consumer::new(mesh, node, EXCLUSIVE, 99));
         mesh.pass(5_000);
         assert_eq!(
@@ -298,6 +307,7 @@ fn a_group_keeps_its_order_if_a_node_crashes_while_it_returns() {
 #[test]
 fn a_drain_sends_a_group_after_its_first_messages() {
     clusters(|mesh| {
+        declare(mesh, &[("home", "a")]);
         let owner = Consumer::new(mesh, C, "q", 5);
         send(mesh, A, "q", (0..10).map(|n| grouped(n, "g")));
         mesh.pass(500);
@@ -490,14 +500,17 @@ fn a_confirm_or_commit_precedes_what_is_sent_next_through_any_node() {
 }
 
 #[test]
-fn a_silent_home_delays_confirms_once() {
+fn confirms_wait_for_a_silent_home() {
     clusters(|mesh| {
         declare(mesh, &[("home", "a")]);
         mesh.muted.push(A);
-        let start_ms = mesh[B].now.mono_ms();
-        (0..3).for_each(|number| fill(mesh, B, [number]));
-        assert_eq!(mesh[B].now.mono_ms() - start_ms, 1_000);
+        let (producer, link) = fill_unconfirmed(mesh, B, 0..3);
+        mesh.pass(2_000);
+        assert_eq!(mesh[B][producer].confirmed(link).len(), 0);
+
         mesh.muted.clear();
+        mesh.pass(2_000);
+        assert_eq!(mesh[B][producer].confirmed(link).len(), 3);
         assert_eq!(mesh.consume(C, "q", 1_500), fresh(0..3));
     });
 }
@@ -557,7 +570,12 @@ fn the_home_keeps_messages_of_two_sources_that_state_the_same_id() {
                 isolate(mesh, B);
             }
             for (number, source) in [(1, "in.1"), (2, "in.2"), (3, "in.2")] {
-                send(mesh, A, source, [identified(number, "x").length(length)]);
+                let message = identified(number, "x").length(length);
+                if crashes {
+                    offer(mesh, A, source, [message]);
+                } else {
+                    send(mesh, A, source, [message]);
+                }
                 mesh.run();
             }
             if crashes {
@@ -715,10 +733,9 @@ fn a_full_home_takes_its_messages_back() {
             &[("home", "a"), ("max_messages", "5"), ("exclusive", "true")],
         );
         let first = Consumer::new(mesh, B, "q", 5);
-        for (node, numbers) in [(A, 0..5), (C, 5..10), (C, 10..15)] {
-            fill(mesh, node, numbers);
-            mesh.pass(300);
-        }
+        fill(mesh, A, 0..5);
+        mesh.pass(300);
+        fill_unconfirmed(mesh, C, 5..15);
         mesh[B][first.c].close();
         assert_eq!(mesh.consume(C, "q", 1_500), super::after_close(0..15, 5));
     });
@@ -748,7 +765,7 @@ fn a_drain_moves_the_home_in_order_and_its_end_brings_it_back() {
         assert_eq!(remote.numbers(mesh), Vec::from_iter(0..12));
         remote.accept_all(mesh);
 
-        mesh[B].fill("other", 0..1);
+        mesh.fill(B, "other", 0..1);
         assert_eq!(
             mesh.consume(C, "other?exclusive=true", 500),
             fresh([0]),
@@ -823,7 +840,7 @@ fn nodes_hold_messages_for_an_unreachable_home_until_it_is_abandoned() {
         declare(mesh, &[("home", "a")]);
         fill(mesh, A, [99]);
         isolate(mesh, A);
-        fill(mesh, B, 0..5);
+        fill_unconfirmed(mesh, B, 0..5);
         assert_eq!(mesh.consume(B, "q", 20_000), []);
         assert!(mesh[B].alarms().contains(&"home-unreachable"));
         ask(
@@ -851,8 +868,9 @@ fn a_poll_finds_the_message_that_was_just_sent_to_its_node() {
 }
 
 #[test]
-fn a_home_ends_after_its_exclusive_consumer() {
+fn the_home_of_a_spread_queue_ends_after_its_exclusive_consumer() {
     clusters(|mesh| {
+        declare(mesh, &[("home", "none")]);
         assert_eq!(mesh.consume(B, EXCLUSIVE, 500), []);
         fill(mesh, A, 0..1);
         assert_eq!(

@@ -113,13 +113,14 @@ fn a_message_waits_for_a_slow_node_at_the_first_start_and_at_later_ones() {
 #[test]
 fn a_node_that_has_joined_is_ready_after_a_restart_while_its_seed_is_down() {
     meshes(2, |mesh| {
+        mesh.spread();
         join(mesh, A, &[]);
         DURABLE.take_at(mesh, A, "a");
         join(mesh, B, &[A]);
         mesh.isolated.push(A);
         mesh.crash(B);
         assert!(is_ready(mesh, B));
-        mesh[B].fill(TOPIC, 0..3);
+        mesh.fill(B, TOPIC, 0..3);
         assert_eq!(received(mesh), [0, 1, 2]);
     });
 }
@@ -165,10 +166,10 @@ fn a_new_node_keeps_messages_for_the_subscriptions_of_a_node_that_is_down() {
         mesh.cut(A);
         join(mesh, C, &[B]);
         mesh.pass(10);
-        mesh[C].fill(TOPIC, 0..2);
+        mesh.fill(C, TOPIC, 0..2);
         mesh.crash(C);
         mesh.pass(130_000);
-        mesh[C].fill(TOPIC, 2..4);
+        mesh.fill(C, TOPIC, 2..4);
         assert_eq!(received(mesh), [0, 1, 2, 3]);
     });
 }
@@ -197,7 +198,7 @@ fn the_queue_of_a_virtual_topic_gets_copies_from_other_nodes_without_a_consumer(
         join(mesh, C, &[B]);
         [B, C]
             .into_iter()
-            .for_each(|node| mesh[node].fill("topic://VirtualTopic.T", [node as u64]));
+            .for_each(|node| mesh.fill(node, "topic://VirtualTopic.T", [node as u64]));
         assert_eq!(mesh.consume(A, QUEUE, 2_000).len(), 2);
 
         for node in [A, B, C] {
@@ -243,7 +244,7 @@ fn beyond_the_limit_on_gossip_topic_messages_are_refused() {
                 .collect();
             mesh.ask(A, NetworkCommand::Configure(Box::new(network.clone())))
                 .unwrap();
-            mesh[A].fill(TOPIC, [0]);
+            mesh.fill(A, TOPIC, [0]);
             assert_eq!(topic(&mut mesh[A]).forwarding, 2);
             network.other_nodes.push(node(4097, b'z'));
             mesh.ask(A, NetworkCommand::Configure(Box::new(network.clone())))

@@ -96,7 +96,7 @@ fn a_removed_node_is_forgotten_also_by_one_that_was_down_and_does_not_return() {
     for at in [A, B] {
         meshes(5, |mesh| {
             join(mesh, &[A, B, C, 3, 4]);
-            mesh[B].fill("q", 0..5);
+            mesh.fill(B, "q", 0..5);
             let backup = mesh.snapshot(B, B);
 
             mesh.isolated = vec![C];
@@ -272,11 +272,12 @@ fn the_removal_of_one_of_two_voters_waits_for_the_other_to_return_from_a_shutdow
 #[test]
 fn a_removal_names_its_obstacle_and_can_be_canceled() {
     meshes(2, |mesh| {
+        mesh.spread();
         join(mesh, &[A, B]);
         super::limit(mesh, A, "q", 3);
         [A, B]
             .into_iter()
-            .for_each(|node| mesh[node].fill("q", 0..3));
+            .for_each(|node| mesh.fill(node, "q", 0..3));
         let obstacle = remove(mesh, A, "b").unwrap().unwrap();
         assert!(
             obstacle.starts_with("3 messages") && obstacle.contains("node \"a\""),
@@ -301,8 +302,8 @@ fn a_static_bridge_delivers_the_messages_of_all_nodes_also_after_its_own_has_lef
                 mesh.bridges(A)[0].node.as_deref(),
                 is_older_than_cluster.then_some("b")
             );
-            mesh[A].fill("q", 0..2);
-            mesh[B].fill("q", 2..7);
+            mesh.fill(A, "q", 0..2);
+            mesh.fill(B, "q", 2..7);
             assert_eq!(remove(mesh, A, "b"), Ok(None));
             mesh.isolated.clear();
             assert_eq!(mesh.consume(C, "q", 5_000), fresh(0..7));
@@ -330,7 +331,7 @@ fn a_bridge_is_managed_on_any_node_and_moves_with_a_drain() {
 
         mesh.ask(B, NetworkCommand::ClusterDrain(true)).unwrap();
         mesh.crash(B);
-        mesh[C].fill("q", 0..3);
+        mesh.fill(C, "q", 0..3);
         mesh.pass(1_000);
         assert_eq!(
             (mesh.depths("q"), mesh.bridges(B).remove(0).node),
@@ -350,8 +351,8 @@ fn bridges_of_one_name_from_before_the_catalog_keep_running_on_their_nodes() {
             mesh.bridge(node, C, |bridge| bridge.include = vec![queue.into()]);
         }
         join(mesh, &[A, B]);
-        mesh[A].fill("x", 0..1);
-        mesh[B].fill("y", 0..1);
+        mesh.fill(A, "x", 0..1);
+        mesh.fill(B, "y", 0..1);
         assert_eq!([mesh.depths("x"), mesh.depths("y")], [[0, 0, 1]; 2]);
     });
 }
@@ -460,10 +461,11 @@ fn a_shutdown_ends_although_the_log_loses_every_proposal() {
 #[test]
 fn a_drain_waits_at_a_full_queue_that_drops_its_oldest() {
     meshes(2, |mesh| {
+        mesh.spread();
         join(mesh, &[A, B]);
         mesh.execute(A, declaration("q", "max_messages=4 full=drop-oldest"));
-        mesh[A].fill("q", 0..3);
-        mesh[B].fill("q", 3..6);
+        mesh.fill(A, "q", 0..3);
+        mesh.fill(B, "q", 3..6);
 
         mesh.ask(B, NetworkCommand::ClusterDrain(true)).unwrap();
         mesh.pass(2_000);
@@ -478,10 +480,11 @@ fn messages_that_a_consumer_fetches_from_another_node_push_none_out() {
     for limit in ["max_messages=10", "max_messages=10 limit_ready_only=true"] {
         for credit in [1, 100] {
             meshes(2, |mesh| {
+                mesh.spread();
                 join(mesh, &[A, B]);
                 mesh.execute(A, declaration("q", &format!("{limit} full=drop-oldest")));
-                mesh[B].fill("q", 0..8);
-                mesh[A].fill("q", 8..16);
+                mesh.fill(B, "q", 0..8);
+                mesh.fill(A, "q", 8..16);
 
                 let c = mesh[A].client("slow");
                 let link = mesh[A][c].receiver("q", credit);
@@ -509,6 +512,7 @@ fn fetched_messages_that_are_larger_than_the_local_ones_push_none_out() {
     for limit in ["max_bytes=40000", "max_bytes=40000 limit_ready_only=true"] {
         for credit in [1, 20, 100] {
             meshes(2, |mesh| {
+                mesh.spread();
                 join(mesh, &[A, B]);
                 mesh.execute(A, declaration("q", &format!("{limit} full=drop-oldest")));
                 send(

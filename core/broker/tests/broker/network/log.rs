@@ -92,7 +92,8 @@ fn a_reply_waits_until_a_node_with_a_stalled_disk_is_no_longer_current() {
 fn lanes_work_between_nodes_that_cannot_catch_up() {
     clusters(|mesh| {
         mesh.execute(A, declare("q"));
-        mesh[A].fill("q", 0..3);
+        mesh.fill(A, "q", 0..3);
+        mesh.run();
         mesh.without_log = vec![B];
         mesh.execute(A, declare("missed"));
 

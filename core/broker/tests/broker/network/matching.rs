@@ -1,8 +1,8 @@
 //! Selectors, groups and exclusive consumers over on-demand bridges and in clusters.
 
-use super::{A, B, C};
+use super::{A, B, C, send};
 use crate::address_settings::declaration;
-use crate::matching::{closing, grouped, select, send, tagged};
+use crate::matching::{closing, grouped, select, tagged};
 use crate::world::{self, Mesh, mesh, meshes};
 use packhorse_broker::{BridgeDirection, BridgeMode};
 
@@ -71,7 +71,7 @@ fn each_broker_gets_the_messages_that_its_consumer_selects() {
     networks(|mesh| {
         let local = Consumer::new(mesh, A, "x = 1", 500);
         let remote = Consumer::new(mesh, B, "x = 2", 500);
-        send(&mut mesh[A], (0..200).map(|n| tagged(n, 1 + n % 2)));
+        send(mesh, A, "q", (0..200).map(|n| tagged(n, 1 + n % 2)));
         assert_eq!(
             local.numbers(mesh),
             Vec::from_iter((0..200).step_by(2)),
@@ -87,7 +87,7 @@ fn each_broker_gets_the_messages_that_its_consumer_selects() {
 #[test]
 fn messages_that_nobody_selects_never_leave() {
     networks(|mesh| {
-        send(&mut mesh[A], (0..200).map(|n| tagged(n, 1 + n % 2)));
+        send(mesh, A, "q", (0..200).map(|n| tagged(n, 1 + n % 2)));
         mesh.crash(A);
         let remote = Consumer::new(mesh, B, "x > 1", 500);
         mesh.pass(5_000);
@@ -104,7 +104,7 @@ fn messages_that_nobody_selects_never_leave() {
 fn a_local_consumer_that_matches_nothing_does_not_keep_messages() {
     networks(|mesh| {
         let local = Consumer::new(mesh, A, "x = 9", 500);
-        send(&mut mesh[A], (0..6).map(|n| tagged(n, n % 2)));
+        send(mesh, A, "q", (0..6).map(|n| tagged(n, n % 2)));
         let remote = Consumer::new(mesh, B, "x = 1", 500);
         assert_eq!(
             (local.numbers(mesh), remote.numbers(mesh)),
@@ -117,12 +117,15 @@ fn a_local_consumer_that_matches_nothing_does_not_keep_messages() {
 #[test]
 fn a_limit_spares_a_burst_that_a_selector_on_another_node_matches() {
     super::fairness::clusters(|mesh| {
-        mesh.execute(A, declaration("q", "max_messages=5 full=drop-oldest"));
+        mesh.execute(
+            A,
+            declaration("q", "home=a max_messages=5 full=drop-oldest"),
+        );
         let remote = Consumer::new(mesh, B, "x = 1", 500);
         mesh.pass(3_000);
 
         for number in 0..50 {
-            send(&mut mesh[A], [tagged(number, 1)]);
+            send(mesh, A, "q", [tagged(number, 1)]);
             mesh.pass(20);
         }
         assert_eq!(mesh.depths("q").iter().sum::<u64>(), 50);
@@ -135,7 +138,7 @@ fn a_limit_spares_a_burst_that_a_selector_on_another_node_matches() {
 fn a_group_stays_with_its_owner_and_then_moves_whole() {
     networks(|mesh| {
         let owner = Consumer::new(mesh, A, "", 5);
-        send(&mut mesh[A], (0..50).map(|n| grouped(n, "g")));
+        send(mesh, A, "q", (0..50).map(|n| grouped(n, "g")));
         let others = [B, C].map(|node| Consumer::new(mesh, node, "", 500));
         mesh.pass(5_000);
         assert_eq!(sent(mesh, A), 0);
@@ -144,7 +147,9 @@ fn a_group_stays_with_its_owner_and_then_moves_whole() {
         // Later messages follow the group, until it is closed.
         let newcomer = Consumer::new(mesh, A, "", 500);
         send(
-            &mut mesh[A],
+            mesh,
+            A,
+            "q",
             [grouped(50, "g"), closing(51, "g"), grouped(52, "g")],
         );
         mesh.pass(1_000);
@@ -161,7 +166,7 @@ fn a_group_stays_with_its_owner_and_then_moves_whole() {
 fn a_group_returns_in_order_when_its_remote_owner_dies() {
     networks(|mesh| {
         let owner = Consumer::new(mesh, B, "", 10);
-        send(&mut mesh[A], (0..30).map(|n| grouped(n, "g")));
+        send(mesh, A, "q", (0..30).map(|n| grouped(n, "g")));
         mesh.pass(500);
         let local = Consumer::new(mesh, A, "", 100);
         assert_eq!(
@@ -179,7 +184,7 @@ fn a_group_that_a_peer_gives_back_does_not_circle() {
     networks(|mesh| {
         let owner = Consumer::new(mesh, B, "", 10);
         let _other = Consumer::new(mesh, B, "x = 9", 1);
-        send(&mut mesh[A], (0..5).map(|n| grouped(n, "g")));
+        send(mesh, A, "q", (0..5).map(|n| grouped(n, "g")));
         mesh.pass(500);
         let local = Consumer::new(mesh, A, "", 100);
         mesh[B].kill(owner.c);
@@ -196,12 +201,12 @@ fn a_group_leaves_a_peer_whose_remaining_consumers_do_not_select_it() {
     networks(|mesh| {
         let owner = Consumer::new(mesh, B, "", 10);
         let _other = Consumer::new(mesh, B, "x = 9", 1);
-        send(&mut mesh[A], [grouped(0, "g")]);
+        send(mesh, A, "q", [grouped(0, "g")]);
         mesh.pass(500);
         mesh[B][owner.c].accept(owner.link, 0);
         mesh[B][owner.c].close();
         let local = Consumer::new(mesh, A, "", 100);
-        send(&mut mesh[A], [grouped(1, "g")]);
+        send(mesh, A, "q", [grouped(1, "g")]);
         mesh.pass(5_000);
         assert_eq!(local.numbers(mesh), [1]);
     });
@@ -212,11 +217,11 @@ fn a_group_leaves_a_relay_when_a_shorter_route_appears() {
     meshes(3, |mesh| {
         [A, C].into_iter().for_each(|node| bridge(mesh, B, node));
         let owner = Consumer::new(mesh, C, "", 100);
-        send(&mut mesh[A], (0..5).map(|n| grouped(n, "g")));
+        send(mesh, A, "q", (0..5).map(|n| grouped(n, "g")));
         mesh.pass(500);
         bridge(mesh, A, C);
         mesh.pass(500);
-        send(&mut mesh[A], (5..10).map(|n| grouped(n, "g")));
+        send(mesh, A, "q", (5..10).map(|n| grouped(n, "g")));
         mesh.pass(5_000);
         assert_eq!(owner.numbers(mesh), Vec::from_iter(0..10));
         disconnect(mesh);
@@ -231,10 +236,10 @@ fn a_group_leaves_a_peer_when_an_exclusive_consumer_takes_over() {
             crate::address_settings::declaration("q", "exclusive=true"),
         );
         let remote = Consumer::new(mesh, B, "", 100);
-        send(&mut mesh[A], [grouped(0, "g")]);
+        send(mesh, A, "q", [grouped(0, "g")]);
         mesh.pass(500);
         let local = Consumer::new(mesh, A, "", 100);
-        send(&mut mesh[A], [grouped(1, "g")]);
+        send(mesh, A, "q", [grouped(1, "g")]);
         mesh.pass(5_000);
         // In a cluster the first consumer keeps its role, as on one broker.
         let is_cluster = mesh.options[A].network.cluster.is_some();
@@ -250,9 +255,10 @@ fn a_group_leaves_a_peer_when_an_exclusive_consumer_takes_over() {
 #[test]
 fn credit_is_counted_per_selector() {
     networks(|mesh| {
+        mesh.execute(A, declaration("q", "home=a"));
         let slow = Consumer::new(mesh, B, "x = 1", 2);
         let _idle = Consumer::new(mesh, B, "x = 2", 1000);
-        send(&mut mesh[A], (0..100).map(|n| tagged(n, 1)));
+        send(mesh, A, "q", (0..100).map(|n| tagged(n, 1)));
         mesh.pass(5_000);
         assert_eq!(slow.numbers(mesh), [0, 1]);
         assert!(sent(mesh, A) <= 6, "{}", sent(mesh, A));
@@ -269,7 +275,7 @@ fn several_selectors_are_served_from_a_cache_that_holds_one_load() {
         2,
         |_, config| config.memory_bytes = 4 << 10,
         |mesh| {
-            send(&mut mesh[A], (0..600).map(|n| tagged(n, n)));
+            send(mesh, A, "q", (0..600).map(|n| tagged(n, n)));
             mesh.crash(A);
             let consumers =
                 ["x = 599", "x = 300", "x < 1"].map(|selector| Consumer::new(mesh, B, selector, 9));
@@ -286,7 +292,7 @@ fn several_selectors_are_served_from_a_cache_that_holds_one_load() {
 #[test]
 fn a_poll_finds_its_match_at_another_broker_or_ends_at_once() {
     networks(|mesh| {
-        send(&mut mesh[A], (0..300).map(|n| tagged(n, n)));
+        send(mesh, A, "q", (0..300).map(|n| tagged(n, n)));
         for (selector, expected) in [
             ("x = 299", vec![299]),
             ("x > 297", vec![298]),
@@ -311,7 +317,7 @@ fn selectors_are_relayed_through_a_broker_with_a_selector_of_its_own() {
         [A, C, 3].into_iter().for_each(|node| bridge(mesh, B, node));
         let consumers =
             [B, C, 3].map(|node| Consumer::new(mesh, node, &format!("x = {node}"), 100));
-        send(&mut mesh[A], (0..8).map(|n| tagged(n, n % 4)));
+        send(mesh, A, "q", (0..8).map(|n| tagged(n, n % 4)));
         mesh.pass(5_000);
         assert_eq!(
             consumers.map(|consumer| consumer.numbers(mesh)),
@@ -330,7 +336,7 @@ fn an_exclusive_queue_serves_its_local_consumer_or_else_one_peer() {
         );
         let [local, first, second] =
             [(A, 1), (B, 99), (C, 99)].map(|(at, credit)| Consumer::new(mesh, at, "", credit));
-        mesh[A].fill("q", 0..20);
+        mesh.fill(A, "q", 0..20);
         mesh.pass(2_000);
         assert_eq!(sent(mesh, A), 0);
         mesh[A].kill(local.c);
@@ -345,18 +351,18 @@ fn an_exclusive_queue_serves_its_local_consumer_or_else_one_peer() {
 #[test]
 fn a_time_to_live_spares_a_burst_that_a_selector_on_another_node_matches() {
     super::fairness::clusters(|mesh| {
-        mesh.execute(A, declaration("q", "ttl_ms=1000"));
+        mesh.execute(A, declaration("q", "ttl_ms=1000 home=a"));
         let remote = Consumer::new(mesh, B, "x = 1", 500);
         mesh.pass(3_000);
 
         mesh.muted = vec![B];
-        send(&mut mesh[A], (0..50).map(|n| tagged(n, 1)));
+        send(mesh, A, "q", (0..50).map(|n| tagged(n, 1)));
         mesh.pass(2_000);
         mesh.muted.clear();
         mesh.pass(5_000);
         assert_eq!(remote.numbers(mesh), Vec::from_iter(0..50));
 
-        send(&mut mesh[A], (50..60).map(|n| tagged(n, 2)));
+        send(mesh, A, "q", (50..60).map(|n| tagged(n, 2)));
         mesh.pass(3_000);
         assert_eq!(mesh.depths("q")[A], 0);
     });

@@ -38,7 +38,7 @@ fn a_bridge_keeps_its_messages_until_its_outdated_end_is_upgraded() {
     for (old, new, alarm) in [(B, A, "bridge-down"), (A, B, "peer-refused")] {
         meshes(2, |mesh| {
             mesh.outdated = Some((old, 8));
-            mesh[A].fill("q", 0..3);
+            mesh.fill(A, "q", 0..3);
             mesh.bridge(A, B, |_| {});
             mesh.pass(3_000);
 

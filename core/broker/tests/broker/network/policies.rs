@@ -27,7 +27,7 @@ fn a_policy_reaches_every_node_and_one_that_was_away_catches_up() {
         mesh.execute(B, put("p # max-length=5"));
         assert_eq!(limits(mesh), [Some(5); 3]);
 
-        mesh[C].fill("q", 0..4);
+        mesh.fill(C, "q", 0..4);
         isolate(mesh, C);
         assert_unavailable(&mesh.execute(C, deletion("p")));
         mesh.execute(A, put("spared q priority=1 max-length=9"));
@@ -48,7 +48,7 @@ fn a_policy_that_could_remove_the_other_sides_messages_keeps_a_broker_out() {
         meshes(3, |mesh| {
             join(mesh, &[A, B]);
             mesh.execute(limited, put("p q max-length=1"));
-            mesh[full].fill("q", 0..3);
+            mesh.fill(full, "q", 0..3);
 
             join(mesh, &[C]);
             assert_eq!(readiness(mesh, C), "definition-conflict");
@@ -71,7 +71,7 @@ fn a_policy_that_could_remove_the_other_sides_messages_keeps_a_broker_out() {
 fn a_harmless_policy_joins_with_its_broker() {
     meshes(3, |mesh| {
         join(mesh, &[A, B]);
-        mesh[A].fill("q", [1]);
+        mesh.fill(A, "q", [1]);
         mesh.execute(C, put("p # max-length=1 overflow=reject-publish"));
 
         join(mesh, &[C]);

@@ -39,7 +39,7 @@ fn assert_waits_for_b(
             mesh.crash(B);
             mesh[B].free_store();
             mesh.pass(10);
-            mesh[B].fill(topic, [7]);
+            mesh.fill(B, topic, [7]);
             mesh.isolated.clear();
             mesh.pass(5_000);
             return;
@@ -52,6 +52,7 @@ fn assert_waits_for_b(
 fn amqp_stomp_and_the_management_api_wait_for_the_other_node() {
     for way in ["amqp", "stomp", "api"] {
         meshes(2, |mesh| {
+            mesh.spread();
             cluster(mesh, &[A, B]);
 
             if way == "amqp" {
@@ -91,6 +92,7 @@ fn amqp_stomp_and_the_management_api_wait_for_the_other_node() {
 fn the_queue_of_a_virtual_topic_exists_on_the_other_node_when_it_is_acknowledged() {
     for is_declared in [false, true] {
         meshes(2, |mesh| {
+            mesh.spread();
             cluster(mesh, &[A, B]);
 
             if is_declared {
@@ -120,6 +122,7 @@ fn the_queue_of_a_virtual_topic_exists_on_the_other_node_when_it_is_acknowledged
 #[test]
 fn a_node_that_is_connected_only_to_a_third_one_is_awaited_too() {
     meshes(3, |mesh| {
+        mesh.spread();
         mesh.separated.push([B, C]);
         cluster(mesh, &[A, B, C]);
         mesh[C].hold_store();
@@ -129,7 +132,7 @@ fn a_node_that_is_connected_only_to_a_third_one_is_awaited_too() {
         mesh[C].free_store();
         mesh.run();
         assert!(is_attached(mesh));
-        mesh[C].fill(TOPIC, [7]);
+        mesh.fill(C, TOPIC, [7]);
         mesh.separated.clear();
         mesh.pass(5_000);
         assert_eq!(mesh.depths("t::a/s"), [0, 0, 1]);

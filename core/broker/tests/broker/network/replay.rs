@@ -37,7 +37,7 @@ fn begin(mesh: &mut Mesh, node: usize, command: Command) -> ReplayReport {
 
 /// Sends messages to `q` on one node, and acknowledges them there.
 fn consume(mesh: &mut Mesh, node: usize, numbers: Range<u64>) {
-    mesh[node].fill("q", numbers.clone());
+    mesh.fill(node, "q", numbers.clone());
     assert_eq!(mesh.consume(node, "q", 100), fresh(numbers));
     mesh.pass(1_000);
 }
@@ -92,7 +92,7 @@ fn a_replay_merges_the_messages_of_all_nodes() {
 fn a_burst_that_consumers_on_all_nodes_have_shared_is_replayed_in_the_order_sent() {
     clusters(|mesh| {
         mesh.execute(A, declaration("q", RETAIN));
-        mesh[A].fill("q", 0..18);
+        mesh.fill(A, "q", 0..18);
         let workers = [A, B, C].map(|node| {
             let c = mesh[node].client(&format!("worker-{node}"));
             (node, c, mesh[node][c].receiver("q", 0))
@@ -121,6 +121,7 @@ fn a_burst_that_consumers_on_all_nodes_have_shared_is_replayed_in_the_order_sent
 #[test]
 fn a_replay_names_a_node_that_is_down_and_takes_its_messages_later() {
     clusters(|mesh| {
+        mesh.spread();
         mesh.execute(A, declaration("q", RETAIN));
         consume(mesh, B, 0..2);
         consume(mesh, C, 2..4);
@@ -142,6 +143,7 @@ fn a_replay_names_a_node_that_is_down_and_takes_its_messages_later() {
 #[test]
 fn a_replay_that_is_repeated_on_another_node_makes_no_second_copy() {
     one_cluster(|mesh| {
+        mesh.spread();
         mesh.execute(A, declaration("q", RETAIN));
         consume(mesh, B, 0..2);
         consume(mesh, C, 2..4);
@@ -222,8 +224,8 @@ fn a_deletion_is_undone_also_on_a_node_that_was_down() {
             Rabbit::connect(&mut mesh[A])
                 .write(&mut mesh[A], "queue q x-max-length=50; bind amq.direct q k");
             mesh.pass(1_000);
-            mesh[B].fill("q", 0..2);
-            mesh[C].fill("q", 2..5);
+            mesh.fill(B, "q", 0..2);
+            mesh.fill(C, "q", 2..5);
             let settings = mesh[A].queue("q").settings;
 
             isolate(mesh, C);
@@ -254,11 +256,11 @@ fn transfer_without_confirm(mesh: &mut Mesh) {
     mesh.execute(A, declaration("q", ""));
     let c = mesh[B].client("worker");
     let r = mesh[B][c].receiver("q", 100);
-    mesh[A].fill("q", 0..1);
+    mesh.fill(A, "q", 0..1);
     mesh.pass(1_000);
 
     mesh[B].hold_store();
-    mesh[A].fill("q", 1..4);
+    mesh.fill(A, "q", 1..4);
     mesh.pass(200);
     mesh.muted.push(B);
     mesh[B].free_store();
@@ -293,14 +295,14 @@ fn messages_in_transit_to_a_lost_node_are_restored_once_whether_or_not_they_arri
         one_cluster(|mesh| {
             transfer_without_confirm(mesh);
             mesh.muted.push(A);
-            mesh[A].fill("q", 4..6);
+            mesh.fill(A, "q", 4..6);
             mesh.pass(200);
             mesh.isolated.push(B);
             mesh.cut(B);
             mesh.muted.clear();
             mesh.pass(4_000);
 
-            mesh[A].fill("q", 6..7);
+            mesh.fill(A, "q", 6..7);
             mesh.execute(A, delete("q"));
             mesh.crash(A);
             mesh.pass(12_000);
@@ -319,6 +321,7 @@ fn messages_in_transit_to_a_lost_node_are_restored_once_whether_or_not_they_arri
 #[test]
 fn a_node_that_is_behind_takes_no_messages_that_it_would_dead_letter_at_a_deletion() {
     one_cluster(|mesh| {
+        mesh.spread();
         mesh.execute(A, declaration("q", ""));
         let c = mesh[B].client("worker");
         mesh[B][c].receiver("q", 100);
@@ -326,7 +329,7 @@ fn a_node_that_is_behind_takes_no_messages_that_it_would_dead_letter_at_a_deleti
         mesh.without_log = vec![B];
         mesh.pass(12_000);
 
-        mesh[A].fill("q", 0..3);
+        mesh.fill(A, "q", 0..3);
         mesh.pass(1_000);
         mesh.execute(A, delete("q"));
         mesh.without_log.clear();
@@ -356,14 +359,14 @@ fn messages_in_transit_to_an_abandoned_node_are_restored() {
 fn interrupt_bridge(mesh: &mut Mesh, settings: &str) {
     mesh.execute(A, declaration("q", settings));
     mesh.bridge(A, B, |bridge| bridge.include = vec!["q".into()]);
-    mesh[A].fill("q", 100..101);
+    mesh.fill(A, "q", 100..101);
     mesh.pass(1_000);
 
     mesh.muted.push(B);
-    mesh[A].fill("q", 0..2);
+    mesh.fill(A, "q", 0..2);
     mesh.pass(200);
     mesh.muted.push(A);
-    mesh[A].fill("q", 2..4);
+    mesh.fill(A, "q", 2..4);
     mesh.pass(200);
     assert_eq!(mesh.depths("q"), [4, 3]);
 
@@ -589,7 +592,7 @@ fn a_permanent_deletion_leaves_nothing_on_a_node_that_was_down() {
         let before = mesh[A].stored_items();
         mesh.execute(A, declaration("q", RETAIN));
         consume(mesh, C, 0..2);
-        mesh[C].fill("q", 2..4);
+        mesh.fill(C, "q", 2..4);
         isolate(mesh, C);
         mesh.execute(A, plain_delete("q").by_operator(true));
         heal(mesh);
@@ -610,7 +613,7 @@ fn a_permanent_deletion_leaves_nothing_on_a_node_that_was_down() {
 fn a_purge_of_all_nodes_and_the_deletion_of_a_subscription_are_undone() {
     clusters(|mesh| {
         mesh.execute(A, declaration("q", ""));
-        mesh[B].fill("q", 0..2);
+        mesh.fill(B, "q", 0..2);
         mesh.execute(
             A,
             through_rabbitmq_api(RoutingCommand::QueuePurge("q".into())),
@@ -638,7 +641,7 @@ fn retain_on_c(mesh: &mut Mesh) {
 
     for queue in ["purged", "deleted"] {
         mesh.execute(A, declaration(queue, ""));
-        mesh[C].fill(queue, 0..3);
+        mesh.fill(C, queue, 0..3);
     }
     mesh.execute(C, purge("purged"));
     mesh.execute(A, delete("deleted"));

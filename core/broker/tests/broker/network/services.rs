@@ -9,7 +9,7 @@ use crate::schedules::{ACTION, FIVE_TIMES};
 fn a_rule_applies_once_on_whichever_node_a_message_arrives() {
     clusters(|mesh| {
         mesh.execute(A, rule("q + audit"));
-        mesh[B].fill("q", 0..5);
+        mesh.fill(B, "q", 0..5);
         for queue in ["q", "audit"] {
             assert_eq!(mesh.consume(C, queue, 2_000), fresh(0..5));
         }

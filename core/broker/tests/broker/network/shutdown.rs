@@ -1,9 +1,8 @@
-//! A node that shuts down gracefully hands its non-persistent messages to another, and stores
-//! those that none takes.
+//! A node that shuts down gracefully stores its non-persistent messages.
 
 use super::fairness::clusters;
-use super::{A, B, C, fresh, limit, run_in_cluster, send};
-use crate::address_settings::declaration;
+use super::{A, B, C, fresh, offer, run_in_cluster, send};
+use crate::address_settings::{change, declaration};
 use crate::amqp091::client::Rabbit;
 use crate::matching::grouped;
 use crate::repair::on;
@@ -53,23 +52,7 @@ fn non_persistent_messages_survive_the_restart_of_each_node_in_order() {
 }
 
 #[test]
-fn persistent_messages_stay_on_their_node() {
-    clusters(|mesh| {
-        let messages = (0..40).map(|number| Msg::new(number).durable(number % 4 != 0));
-        send(mesh, A, "q", messages);
-        mesh.pass(1_000);
-
-        stop(mesh, &[A], 100);
-        assert_eq!(mesh[B].queue("q").counters.depth, 10);
-
-        mesh.crash(A);
-        mesh.pass(5_000);
-        assert_eq!(mesh.depths("q").iter().sum::<u64>(), 40);
-    });
-}
-
-#[test]
-fn routed_committed_large_and_dead_lettered_messages_are_handed_over() {
+fn routed_committed_large_and_dead_lettered_messages_are_kept() {
     for (commands, expected) in [
         ("confirms; send e k a b mode=none", "a b"),
         ("transacted; send - q a b mode=1; commit", "a b"),
@@ -109,7 +92,7 @@ fn a_durable_subscription_keeps_its_non_persistent_messages() {
 }
 
 #[test]
-fn unsettled_messages_are_handed_over_as_redelivered() {
+fn unsettled_messages_are_stored_as_redelivered() {
     clusters(|mesh| {
         send(mesh, A, "q", non_persistent(0..4));
         let c = mesh[A].client("consumer");
@@ -125,7 +108,7 @@ fn unsettled_messages_are_handed_over_as_redelivered() {
 }
 
 #[test]
-fn groups_delayed_messages_and_those_of_a_home_are_handed_over() {
+fn groups_delayed_messages_and_those_of_a_home_are_kept() {
     for settings in ["max_deliveries=9", "delivery_delay_ms=8000", "home=a"] {
         clusters(|mesh| {
             mesh.execute(A, declaration("q", settings));
@@ -155,29 +138,6 @@ fn the_rest_of_a_group_follows_the_messages_that_were_lent() {
         stop(mesh, &[A], 5_100);
         assert_eq!(mesh[B].queue("q").counters.depth, 0);
         assert_eq!(mesh[C].queue("q").counters.depth, 10);
-    });
-}
-
-#[test]
-fn delayed_persistent_messages_stay_on_their_node() {
-    clusters(|mesh| {
-        mesh.execute(A, declaration("q", "delivery_delay_ms=60000"));
-        mesh.pass(1_000);
-        let messages = (0..10).map(|number| Msg::new(number).durable(number < 6));
-        send(mesh, A, "q", messages);
-
-        restart(mesh, &[A], 1_100);
-        assert_eq!(mesh.depths("q"), [6, 4, 0]);
-    });
-}
-
-#[test]
-fn a_node_that_shuts_down_too_takes_no_messages() {
-    clusters(|mesh| {
-        send(mesh, A, "q", non_persistent(0..5));
-        send(mesh, B, "q", non_persistent(5..10));
-        restart(mesh, &[A, B], 9_000);
-        assert_eq!(mesh.depths("q"), [0, 0, 10]);
     });
 }
 
@@ -221,18 +181,6 @@ fn a_node_that_wakes_from_a_pause_without_a_majority_stops_at_once() {
         mesh.pass(100);
 
         stop(mesh, &[A], 1_000);
-    });
-}
-
-#[test]
-fn a_shutdown_does_not_wait_for_full_nodes() {
-    clusters(|mesh| {
-        limit(mesh, A, "q", 5);
-        for node in [A, B, C] {
-            send(mesh, node, "q", non_persistent(0..4));
-        }
-        restart(mesh, &[A], 100);
-        assert_eq!(mesh.depths("q"), [2, 5, 5]);
     });
 }
 
@@ -283,7 +231,7 @@ fn the_exclusive_queue_of_another_node_keeps_its_non_persistent_messages() {
         let publisher = Rabbit::connect(&mut mesh[A]);
         publisher.write(&mut mesh[A], "send amq.direct k x y z mode=1");
         mesh.pass(1_000);
-        assert_eq!(mesh.depths("q"), [3, 0, 0]);
+        assert_eq!(mesh.depths("q"), [0, 3, 0]);
 
         restart(mesh, &[A], 1_100);
         assert_eq!(mesh.depths("q").iter().sum::<u64>(), 3);
@@ -333,26 +281,25 @@ fn a_backlog_is_stored_when_all_nodes_shut_down() {
     });
 }
 
-/// Shuts node A down, and stalls all links once `count` messages are on their way.
-fn stop_and_freeze_the_hand_over(mesh: &mut Mesh, count: u64) {
-    mesh[A].stop();
-    let has_begun = (0..1_000).any(|_| {
-        mesh.turn();
-        mesh[A].queue("q").counters.moving == count
-    });
-    assert!(has_begun);
+/// Stalls all links while messages are on their way from A to the home B, and shuts A down.
+fn stop_with_messages_in_transit(mesh: &mut Mesh, messages: impl IntoIterator<Item = Msg>) {
+    mesh.execute(A, change("q", "home=b"));
+    mesh.pass(1_000);
+    send(mesh, A, "q", non_persistent(99..100));
+    assert_eq!(mesh.consume(B, "q", 100), fresh([99]));
 
     mesh.frozen_wires = mesh.wire_count();
+    offer(mesh, A, "q", messages);
+    assert!(mesh[A].queue("q").counters.moving > 0);
+    mesh[A].stop();
     mesh.pass(9_000);
 }
 
 #[test]
 fn messages_that_were_on_their_way_are_stored_and_flagged() {
     clusters(|mesh| {
-        send(mesh, A, "q", non_persistent(0..5));
-        mesh.pass(1_000);
-
-        stop_and_freeze_the_hand_over(mesh, 5);
+        mesh.execute(A, declaration("q", "max_deliveries=9"));
+        stop_with_messages_in_transit(mesh, non_persistent(0..5));
         mesh.crash(A);
         mesh.frozen_wires = 0;
         mesh.pass(15_000);
@@ -399,24 +346,9 @@ fn a_queue_that_drops_its_oldest_stores_nothing_out_of_order() {
 fn a_queue_that_drops_its_oldest_stores_no_duplicate_behind_a_persistent_message() {
     clusters(|mesh| {
         drop_oldest(mesh, 6);
-        send(mesh, A, "q", [Msg::new(9).durable(true)]);
-        send(mesh, A, "q", non_persistent(0..5));
-        mesh.pass(1_000);
-
-        stop_and_freeze_the_hand_over(mesh, 5);
+        let persistent = [Msg::new(9).durable(true)];
+        stop_with_messages_in_transit(mesh, persistent.into_iter().chain(non_persistent(0..5)));
         assert!(mesh[A].logged("5 non-persistent messages are not stored"));
-    });
-}
-
-#[test]
-fn a_queue_that_drops_its_oldest_stores_all_if_no_persistent_message_is_at_risk() {
-    clusters(|mesh| {
-        drop_oldest(mesh, 5);
-        send(mesh, A, "q", non_persistent(0..5));
-        mesh.pass(1_000);
-
-        stop_and_freeze_the_hand_over(mesh, 5);
-        assert!(mesh[A].logged("storing 5 non-persistent messages"));
     });
 }
 

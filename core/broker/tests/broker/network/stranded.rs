@@ -36,7 +36,7 @@ fn backlog_for(mesh: &mut Mesh, subscriber: usize) {
     mesh.pass(10);
     mesh.isolated.push(B);
     mesh.cut(B);
-    mesh[A].fill(TOPIC, 0..3);
+    mesh.fill(A, TOPIC, 0..3);
 }
 
 fn assert_stranded(mesh: &mut Mesh, messages: u64) {
@@ -89,7 +89,7 @@ fn a_renamed_bridge_delivers_what_waited_before_and_after_a_reload_or_restart() 
             } else {
                 reload(mesh, &["new"]);
             }
-            mesh[A].fill(TOPIC, [3]);
+            mesh.fill(A, TOPIC, [3]);
             assert_stranded(mesh, 4);
             assert_eq!(received(mesh, B), [0, 1, 2, 3]);
             assert!(mesh[A].alarms().is_empty());
@@ -162,6 +162,7 @@ fn messages_stay_when_a_broker_on_their_way_removes_its_bridge() {
 fn a_renamed_cluster_delivers_what_waited_in_order() {
     for publishes_early in [false, true] {
         meshes(2, |mesh| {
+            mesh.spread();
             [A, B]
                 .into_iter()
                 .for_each(|node| mesh.join(node, "shop", "secret"));
@@ -174,7 +175,7 @@ fn a_renamed_cluster_delivers_what_waited_in_order() {
                 mesh.isolated.clear();
                 mesh.pass(5_000);
             }
-            mesh[A].fill(TOPIC, [3]);
+            mesh.fill(A, TOPIC, [3]);
             assert_eq!(received(mesh, B), [0, 1, 2, 3]);
         });
     }
@@ -212,7 +213,7 @@ fn a_topic_that_can_have_no_forwarder_refuses_messages() {
         };
         mesh[B].ask(Command::Topics(delete));
         mesh.pass(LONG_MS);
-        mesh[A].fill(TOPIC, [1]);
+        mesh.fill(A, TOPIC, [1]);
         assert_eq!(received(mesh, B), [1]);
     });
 }

@@ -19,7 +19,7 @@ fn connect(mesh: &mut Mesh, from: usize, to: usize, max_hops: u8) {
 
 fn send(mesh: &mut Mesh, node: usize, numbers: std::ops::Range<u64>) {
     mesh.pass(10);
-    mesh[node].fill(TOPIC, numbers);
+    mesh.fill(node, TOPIC, numbers);
     mesh.pass(10);
 }
 
@@ -226,7 +226,7 @@ fn a_draining_node_hands_over_its_durable_subscriptions() {
         // Joining a subscription waits until the log has fenced the lost node.
         mesh.pass(3_000);
         let (c, link) = DURABLE.listen_at(mesh, C, "a");
-        mesh.pass(1_000);
+        mesh.pass(3_000);
         assert_eq!(mesh[C][c].numbers(link), Vec::from_iter(0..10));
     });
 }
@@ -242,7 +242,7 @@ fn a_bridge_carries_only_its_topics_and_waits_for_a_full_subscription() {
         };
         all.take(&mut mesh[B], "a");
         send(mesh, A, 0..8);
-        mesh[A].fill("topic://private", [99]);
+        mesh.fill(A, "topic://private", [99]);
         assert_eq!(topic(&mut mesh[A]).forwarding, 5);
         for expected in [0..3, 3..6, 6..8] {
             assert_eq!(all.take(&mut mesh[B], "a"), Vec::from_iter(expected));
@@ -258,7 +258,7 @@ fn the_queue_of_a_virtual_topic_gets_one_copy_from_every_node() {
         cluster(mesh);
         assert_eq!(mesh.consume(B, QUEUE, 100), []);
         for node in [A, B, C] {
-            mesh[node].fill("topic://VirtualTopic.T", [node as u64]);
+            mesh.fill(node, "topic://VirtualTopic.T", [node as u64]);
         }
         let mut got = mesh.consume(B, QUEUE, 2_000);
         got.sort_unstable();

@@ -110,6 +110,7 @@ fn assert_complete(mesh: &mut Mesh, nodes: &[usize]) {
 #[test]
 fn the_log_waits_for_the_last_node_and_includes_what_only_that_node_knew() {
     meshes(3, |mesh| {
+        mesh.spread();
         let common = ["deleted", "used"].map(|name| record(Kind::Queue, name, 0, A, Some(PLAIN)));
         upgrade(mesh, A, &common);
         upgrade(mesh, B, &common);
@@ -119,8 +120,8 @@ fn the_log_waits_for_the_last_node_and_includes_what_only_that_node_knew() {
             "{reply:?}"
         );
 
-        mesh[B].fill("used", 0..3);
-        mesh[A].fill("first-use", 0..3);
+        mesh.fill(B, "used", 0..3);
+        mesh.fill(A, "first-use", 0..3);
         mesh.crash(A);
         mesh.pass(5_000);
         assert!(report(mesh, A).log.is_upgrading);
@@ -216,11 +217,12 @@ fn an_exclusive_queue_ends_when_its_node_upgrades() {
 #[test]
 fn the_backlog_of_a_subscription_stays_in_order() {
     meshes(3, |mesh| {
+        mesh.spread();
         GLOBAL.take_at(mesh, B, "subscriber");
-        mesh[B].fill(TOPIC, 0..200);
+        mesh.fill(B, TOPIC, 0..200);
         for (step, node) in (2..).zip(NODES) {
             upgrade(mesh, node, &[]);
-            mesh[B].fill(TOPIC, step * 100..(step + 1) * 100);
+            mesh.fill(B, TOPIC, step * 100..(step + 1) * 100);
         }
 
         assert_complete(mesh, &NODES);
@@ -234,6 +236,7 @@ fn the_backlog_of_a_subscription_stays_in_order() {
 #[test]
 fn a_server_named_queue_receives_from_other_nodes_during_and_after_the_upgrade() {
     meshes(3, |mesh| {
+        mesh.spread();
         upgrade(mesh, A, &[]);
         upgrade(mesh, B, &[]);
         let [mut publisher, mut subscriber] =
@@ -281,10 +284,10 @@ fn a_stopped_cluster_without_a_catalog_forms_again_with_its_messages() {
         }
         mesh.pass(3_000);
         GLOBAL.take_at(mesh, A, "subscriber");
-        mesh[B].fill("q", 0..3);
+        mesh.fill(B, "q", 0..3);
         assert_eq!(mesh.consume(C, "q", 1_000), fresh(0..3));
-        mesh[B].fill("q", 3..6);
-        mesh[C].fill(TOPIC, 0..3);
+        mesh.fill(B, "q", 3..6);
+        mesh.fill(C, TOPIC, 0..3);
 
         mesh.isolated = NODES.into();
         for node in NODES {
@@ -312,6 +315,7 @@ fn a_stopped_cluster_without_a_catalog_forms_again_with_its_messages() {
 #[test]
 fn subscriptions_whose_filters_differ_get_their_messages_until_one_is_chosen_by_name() {
     meshes(3, |mesh| {
+        mesh.spread();
         for (node, selector) in [(A, URGENT), (B, None), (C, URGENT)] {
             Sub { selector, ..GLOBAL }.take(&mut mesh[node], "x");
             let meta = stored(mesh, node, MetaKind::Subscription).remove(0);
@@ -330,7 +334,7 @@ fn subscriptions_whose_filters_differ_get_their_messages_until_one_is_chosen_by_
             );
         }
         for node in NODES {
-            mesh[node].fill(TOPIC, [node as u64]);
+            mesh.fill(node, TOPIC, [node as u64]);
             mesh.pass(1_000);
         }
 

@@ -423,6 +423,44 @@ impl Mesh {
         *report
     }
 
+    /// Sends messages with these numbers through a node, and waits for their confirms.
+    pub(crate) fn fill(
+        &mut self,
+        node: usize,
+        queue: &str,
+        numbers: impl IntoIterator<Item = u64>,
+    ) {
+        let c = self[node].client("filler");
+        let s = self[node][c].sender(queue);
+        self[node].run();
+        let sent = numbers
+            .into_iter()
+            .map(|n| self[node][c].send(s, super::number(n)))
+            .count();
+        self[node].run();
+
+        // The other nodes run only if the confirms wait for a home.
+        for ms in [0, 1_000] {
+            if self[node][c].confirmed(s).len() < sent {
+                self.pass(ms);
+            }
+        }
+        assert_eq!(self[node][c].confirmed(s).len(), sent);
+        self[node][c].close();
+        self[node].run();
+    }
+
+    /// Gives all queues and subscriptions `home = "none"`, so that messages stay where they are sent.
+    pub(crate) fn spread(&mut self) {
+        let mut settings = packhorse_model::PolicyPatch::default();
+        settings.set("home", "none").unwrap();
+        for node in 0..self.nodes.len() {
+            let rule = packhorse_model::AddressRule::new("#".parse().unwrap(), settings.clone());
+            self.options[node].addresses.push(rule);
+            self.configure(node);
+        }
+    }
+
     /// Returns a queue's depth on each node.
     pub(crate) fn depths(&mut self, queue: &str) -> Vec<u64> {
         self.run();

@@ -61,9 +61,11 @@ pub(super) struct Home {
 #[derive(Clone, Copy, Debug)]
 struct Handover {
     successor: BrokerId,
-    /// Messages with a lower sequence number move during the handover. The others reach the
-    /// successor afterwards, as new messages.
+    /// Messages with a lower sequence number move in the present step of the handover.
     below: Sequence,
+    /// The backlog has moved, and this is the last step. Later messages are not confirmed here, and reach
+    /// the successor afterwards as new ones.
+    is_closed: bool,
     /// The home moves only because it is idle, and the successor has clients.
     follows_clients: bool,
 }
@@ -95,6 +97,11 @@ impl Home {
 
     pub(super) fn is_handing_over(&self) -> bool {
         self.handover.is_some()
+    }
+
+    /// Returns whether new messages must wait for the next home.
+    pub(super) fn is_closed(&self) -> bool {
+        self.handover.is_some_and(|handover| handover.is_closed)
     }
 
     pub(super) fn is_rearranging(&self) -> bool {
@@ -134,12 +141,10 @@ impl Home {
             }
         }
 
-        if let Some(Handover {
-            successor, below, ..
-        }) = self.handover
-        {
-            let is_complete = self.hand_over(visit, loans, successor, below);
-            is_complete.then_some(Successor::Node(successor))
+        if let Some(mut handover) = self.handover {
+            let is_complete = self.hand_over(visit, loans, &mut handover);
+            self.handover = Some(handover);
+            is_complete.then_some(Successor::Node(handover.successor))
         } else if visit.env.is_gathering() {
             None
         } else if self.is_unneeded(visit, loans, own) || self.ends_with_node(visit, loans) {
@@ -397,20 +402,24 @@ impl Home {
             .open()
             .chain(visit.former_targets(Targets::Borrowers(loans)))
             .all(|node| visit.node(node).is_some());
-        let below = match self.handover {
-            Some(handover) => Some(handover.below),
-            None => visit
-                .env
-                .queue()
-                .map(|queue| queue.entries().next_sequence()),
-        };
+        let next_sequence = visit
+            .env
+            .queue()
+            .map(|queue| queue.entries().next_sequence());
         let before = self.handover.map(|handover| handover.successor);
-        self.handover = match (best, below) {
-            (Some(to), Some(below)) if can_finish => Some(Handover {
-                successor: to.session.peer(),
-                below,
-                follows_clients: near_clients == Some(to.session.peer()),
-            }),
+        self.handover = match (best, next_sequence) {
+            (Some(to), Some(next_sequence)) if can_finish => {
+                let successor = to.session.peer();
+                let follows_clients = near_clients == Some(successor);
+                Some(Handover {
+                    successor,
+                    below: self
+                        .handover
+                        .map_or(next_sequence, |handover| handover.below),
+                    is_closed: follows_clients || self.is_closed(),
+                    follows_clients,
+                })
+            }
             _ => None,
         };
 
@@ -493,15 +502,12 @@ impl Home {
         }
     }
 
-    /// Sends the messages before `below` to the successor, and returns whether it has them all.
-    /// They are only lent, so that they can return if the handover is canceled.
-    fn hand_over(
-        &self,
-        visit: &mut Visit<'_, '_>,
-        loans: &Loans,
-        successor: BrokerId,
-        below: Sequence,
-    ) -> bool {
+    /// Sends the messages to the successor, and returns whether it has them all. They are only lent, so that
+    /// they can return if the handover is canceled.
+    ///
+    /// The backlog goes first, while producers go on. They wait only for what they have sent meanwhile.
+    fn hand_over(&self, visit: &mut Visit<'_, '_>, loans: &Loans, handover: &mut Handover) -> bool {
+        let successor = handover.successor;
         let Some(queue) = visit.env.queue() else {
             return false;
         };
@@ -522,7 +528,14 @@ impl Home {
             .min();
         let pushes = is_ready && !(visit.env.shared.draining && visit.is_bridged());
 
-        // Meanwhile nobody else gets messages, and only lent ones that return are accepted.
+        let has_sent = |below| is_ready && first.is_none_or(|first| first >= below);
+        if !handover.is_closed && has_sent(handover.below) {
+            handover.is_closed = true;
+            handover.below = queue.entries().next_sequence();
+        }
+        let below = handover.below;
+
+        // Meanwhile nobody else gets messages.
         visit.gate.serving = Serving::Paused;
         for pairing in visit.nodes_mut() {
             let is_successor = pairing.session.peer() == successor;
@@ -537,12 +550,12 @@ impl Home {
             restrictions.report.hands_over = is_successor;
             restrictions.report.recalls =
                 !is_successor || self.holder.is_some_and(|holder| holder != successor);
-            if restrictions.intake != Intake::Returned {
+            if handover.is_closed && restrictions.intake != Intake::Returned {
                 restrictions.intake = Intake::Closed;
             }
         }
 
-        is_ready && first.is_none_or(|first| first >= below)
+        has_sent(below)
     }
 
     /// Returns whether the queue can do without a home: no node has needed one for [`RELEASE_MS`],

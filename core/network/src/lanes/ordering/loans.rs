@@ -3,6 +3,7 @@
 //! restart.
 
 use super::Visit;
+use super::gathering::is_silent;
 use crate::lanes::pairing::Pairing;
 use crate::lanes::restrictions::{Flow, Intake};
 use crate::lanes::{Env, Lanes};
@@ -91,6 +92,16 @@ impl Loans {
     /// Returns whether the messages lent to a node have no single order with the others anyway.
     pub(super) fn is_shared(&self, node: BrokerId) -> bool {
         self.0.get(&node).is_some_and(|loan| loan.is_shared)
+    }
+
+    /// Returns whether a node that has had consumers is out of contact, so that they may still be waiting.
+    pub(super) fn has_absent_borrower(&self, visit: &Visit<'_, '_>) -> bool {
+        self.0.keys().any(|node| {
+            let has_reported = visit
+                .node(*node)
+                .is_some_and(|to| to.latest_report().is_some());
+            !has_reported || is_silent(visit.env.cx, *node)
+        })
     }
 
     /// Marks the open loans whose consumers are not the only ones. `served` are the nodes that have any.

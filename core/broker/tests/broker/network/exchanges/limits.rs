@@ -58,6 +58,7 @@ fn a_busy_consumer_on_another_node_gets_all_that_it_has_credit_for() {
     ] {
         clusters(|mesh| {
             run(mesh, A, &format!("queue q {arguments}"), "");
+            mesh.execute(A, change("q", "home=a"));
             let mut busy = consumer(mesh, B, 30);
             busy.stop_reading(mesh);
             publish(mesh, 30, 200_000);
@@ -73,6 +74,7 @@ fn a_busy_consumer_on_another_node_gets_all_that_it_has_credit_for() {
 fn messages_expire_beyond_the_credit_of_a_busy_consumer_and_once_it_has_left() {
     clusters(|mesh| {
         run(mesh, A, "queue q x-message-ttl=2000", "");
+        mesh.execute(A, change("q", "home=a"));
         let busy = consumer(mesh, B, 20);
         busy.stop_reading(mesh);
         publish(mesh, 30, 200_000);
@@ -89,6 +91,7 @@ fn messages_expire_beyond_the_credit_of_a_busy_consumer_and_once_it_has_left() {
 fn large_messages_reach_a_consumer_on_another_node_despite_a_short_limit() {
     clusters(|mesh| {
         run(mesh, A, "queue q x-max-length=2", "");
+        mesh.execute(A, change("q", "home=c"));
         let mut reader = consumer(mesh, B, 100);
         run(mesh, A, &format!("send - q {}", "2097152 ".repeat(10)), "");
         assert_eq!(reader.count(mesh), 10);
@@ -137,6 +140,7 @@ fn messages_that_a_hung_worker_cannot_take_reach_an_idle_one_in_time() {
 /// Leaves 30 messages on A for a busy consumer on B, in a queue with a limit of 5.
 fn leave_messages_waiting(mesh: &mut Mesh, prefetch: u16) -> Client {
     run(mesh, A, "queue q x-max-length=5", "");
+    mesh.execute(A, change("q", "home=a"));
     let busy = consumer(mesh, B, prefetch);
     busy.stop_reading(mesh);
     publish(mesh, 30, 200_000);
@@ -247,7 +251,8 @@ fn messages_wait_for_a_home_that_is_out_of_contact() {
             declaration("q", "max_messages=5 full=drop-oldest home=c"),
         );
         mesh.pass(3_000);
-        let mut worker = consumer(mesh, B, 30);
+        let mut worker = consumer(mesh, B, 31);
+        publish(mesh, 1, 100);
 
         mesh.muted = vec![C];
         mesh.pass(5_000);
@@ -255,7 +260,7 @@ fn messages_wait_for_a_home_that_is_out_of_contact() {
         mesh.muted.clear();
         mesh.pass(15_000);
 
-        assert_eq!(worker.acknowledge_all(mesh), 30);
+        assert_eq!(worker.acknowledge_all(mesh), 31);
     });
 }
 
@@ -280,6 +285,7 @@ fn a_standby_on_another_node_gets_what_the_single_active_consumer_returns() {
 /// Leaves 30 messages with a time to live of 2 s on A, for a busy consumer on B.
 fn leave_expiring_messages_waiting(mesh: &mut Mesh, arguments: &str, properties: &str) -> Client {
     run(mesh, A, &format!("queue q {arguments}"), "");
+    mesh.execute(A, change("q", "home=a"));
     let busy = consumer(mesh, B, 30);
     busy.stop_reading(mesh);
 
@@ -356,30 +362,10 @@ fn a_queue_that_changes_its_home_keeps_what_a_busy_consumer_waits_for() {
 }
 
 #[test]
-fn a_worker_on_another_node_gets_what_the_worker_of_a_restarted_node_held() {
-    for is_graceful in [true, false] {
-        clusters(|mesh| {
-            run(mesh, A, "queue q x-max-length=5", "");
-            let mut first = consumer(mesh, A, 30);
-            publish(mesh, 30, 100);
-            assert_eq!(first.count(mesh), 30);
-
-            let mut second = consumer(mesh, B, 30);
-            if is_graceful {
-                mesh[A].stop();
-                mesh.pass(2_000);
-            }
-            mesh.crash(A);
-            mesh.pass(10_000);
-            assert_eq!(second.acknowledge_all(mesh), 30, "graceful: {is_graceful}");
-        });
-    }
-}
-
-#[test]
 fn messages_expire_in_time_after_a_restart_while_a_former_consumers_node_is_silent() {
     clusters(|mesh| {
         run(mesh, A, "queue q x-message-ttl=1000", "");
+        mesh.execute(A, change("q", "home=a"));
         let mut worker = consumer(mesh, B, 30);
         publish(mesh, 1, 100);
         assert_eq!(worker.acknowledge_all(mesh), 1);

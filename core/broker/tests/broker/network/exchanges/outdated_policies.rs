@@ -90,6 +90,7 @@ fn a_deleted_delivery_limit_removes_no_message() {
 #[test]
 fn a_queue_keeps_its_own_limit_and_reports_the_configured_one() {
     clusters(|mesh| {
+        mesh.spread();
         let mut client = Client::connect(mesh, C);
         client.expect(mesh, "queue q x-max-length=2", "");
         mesh.execute(A, put("p q max-length=1"));
@@ -157,6 +158,7 @@ fn an_unconfirmed_retry_keeps_its_delay() {
 #[test]
 fn a_message_from_a_network_connector_does_not_get_a_deleted_retry_delay() {
     clusters(|mesh| {
+        mesh.spread();
         run(mesh, C, "queue dead; queue q", "");
         mesh.execute(A, put(&format!("{TO_DEAD} message-ttl=1000")));
 

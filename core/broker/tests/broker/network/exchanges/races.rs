@@ -22,13 +22,14 @@ fn a_creation_costs_one_entry_of_the_log_a_deletion_two_and_a_repetition_none() 
         for (command, entries) in [
             ("exchange e direct", [1, 0]),
             ("queue q", [1, 0]),
-            ("queue x +exclusive", [1, 0]),
+            // An exclusive queue also gets its home.
+            ("queue x +exclusive", [2, 0]),
             ("bind e q k", [1, 0]),
             ("bind e x k", [1, 0]),
             ("unbind e q k", [2, 0]),
             ("delete q +if-empty", [2, 0]),
             ("delete x", [2, 0]),
-            ("queue - +exclusive", [1, 1]),
+            ("queue - +exclusive", [2, 2]),
             ("bind e - k", [1, 0]),
             ("delete -", [1, 0]),
             ("delete-exchange e", [2, 0]),

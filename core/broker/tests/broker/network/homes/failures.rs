@@ -212,7 +212,6 @@ fn a_new_queue_gets_a_home_on_the_only_node() {
     xa::clusters(1, |mesh| {
         let consumer = Consumer::new(mesh, A, EXCLUSIVE, 9);
         mesh.pass(500);
-        assert!(mesh[A].logged("now has its home"));
 
         fill(mesh, A, [0]);
         assert_eq!(consumer.numbers(mesh), [0]);

@@ -78,6 +78,7 @@ fn a_message_of_the_successor_does_not_enter_the_deleted_queue() {
 #[test]
 fn provisional_queues_exchange_messages_in_an_outage_and_after_it() {
     clusters(|mesh| {
+        mesh.spread();
         mesh.without_log = vec![A, B, C];
         mesh.pass(10_000);
         let consumer = Consumer::new(mesh, B, "q", 99);

@@ -34,7 +34,9 @@ fn lose_transfer_to_former_home(mesh: &mut Mesh) {
 
 /// Checks that B's next message waits for message 1, and that B raises the alarm.
 fn check_next_message_waits(mesh: &mut Mesh) {
-    fill(mesh, B, [2]);
+    let producer = mesh[B].client("next producer");
+    let link = mesh[B][producer].sender("q");
+    mesh[B][producer].send(link, Msg::new(2).bytes());
     assert_eq!(mesh.consume(B, "q", 3_000), []);
     assert!(mesh[B].alarms().contains(&"order-held"));
 }

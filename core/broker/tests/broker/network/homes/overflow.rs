@@ -1,6 +1,7 @@
-//! Drains of a queue that has a home and drops its oldest messages.
+//! A queue that drops its oldest messages gets a home, or another one.
 
-use super::{Consumer, declare, fill, heal, isolate};
+use super::{Consumer, declare, fill};
+use crate::address_settings::change;
 use crate::network::{A, B, cluster, fresh};
 use packhorse_broker::NetworkCommand;
 
@@ -11,18 +12,16 @@ const RING: &[(&str, &str)] = &[
 ];
 
 #[test]
-fn a_drain_waits_at_a_full_home() {
+fn messages_from_before_the_home_wait_until_it_has_room() {
     cluster(|mesh| {
-        declare(mesh, RING);
+        declare(mesh, &[("home", "none"), RING[1], RING[2]]);
         fill(mesh, A, 0..3);
-        isolate(mesh, B);
         fill(mesh, B, 3..6);
 
-        mesh.ask(B, NetworkCommand::ClusterDrain(true)).unwrap();
-        heal(mesh);
+        mesh.execute(A, change("q", "home=a"));
+        mesh.pass(3_000);
         assert_eq!(mesh.depths("q"), [4, 2, 0]);
         assert_eq!(mesh.consume(A, "q", 10_000), fresh(0..6));
-        assert!(mesh.cluster(B).drained);
     });
 }
 

@@ -271,7 +271,7 @@ fn a_first_node_that_has_founded_a_second_log_gives_it_up() {
         mesh.isolated.push(A);
         wipe(mesh, A);
         create(mesh, A, "new");
-        mesh[A].fill("new", 0..3);
+        mesh.fill(A, "new", 0..3);
 
         mesh.isolated.clear();
         mesh.pass(5_000);

@@ -165,6 +165,7 @@ fn a_restored_node_brings_back_no_deleted_queue() {
 #[test]
 fn restored_nodes_dead_letter_the_messages_of_a_queue_that_was_deleted_since() {
     meshes(3, |mesh| {
+        mesh.spread();
         mesh.log().behavior.kept_entries = 1_000;
         form_with_sites(mesh, &ALL);
         create(mesh, A, "q");

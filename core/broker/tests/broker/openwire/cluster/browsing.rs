@@ -49,6 +49,7 @@ fn browser(selector: &str, prefetch: i32) -> ConsumerInfo<'_> {
 #[test]
 fn all_protocols_see_all_nodes_by_priority_and_arrival() {
     clusters(|mesh| {
+        mesh.spread();
         let mut clients = [(A, "a"), (B, "b"), (C, "c")]
             .map(|(node, name)| Client::connect(mesh, node, name, None));
         for (number, (node, priority)) in (1..).zip([(B, 4), (A, 4), (B, 4), (A, 9), (A, 4)]) {
@@ -137,6 +138,7 @@ fn large_messages_arrive_whole() {
 #[test]
 fn a_generated_id_selects_its_message() {
     clusters(|mesh| {
+        mesh.spread();
         [A, B, C]
             .into_iter()
             .for_each(|node| send(mesh, node, [Msg::new(node as u64).durable(false)]));
@@ -177,6 +179,7 @@ fn an_open_browser_sees_later_messages_and_none_again_that_moves() {
 #[test]
 fn a_message_between_two_nodes_is_seen() {
     clusters(|mesh| {
+        mesh.spread();
         let consumer = amqp(mesh, B, "consumer");
         mesh[B][consumer].receiver("q", 100);
         send(mesh, A, [Msg::new(0)]);
