@@ -1,5 +1,5 @@
-//! The oracle for the rules that make a cluster one broker: single owners, group order, bounded
-//! waiting and equal catalogs.
+//! The oracle for the rules that make a cluster one broker: single owners, order across
+//! nodes, bounded waiting and equal catalogs.
 //!
 //! Messages are numbered in the order of sending. Times are in microseconds, and all clients share
 //! one clock.
@@ -13,10 +13,15 @@ pub type Definitions = SortedMap<String, String>;
 #[derive(Debug, Default)]
 struct Message {
     queue: &'static str,
-    /// The connection that sent it. Order is promised per connection.
+    /// The connection that sent it.
     sender: u32,
     group: Option<String>,
+    /// Its queue has one consumer, which is not exclusive and may reconnect to any node.
+    has_single_consumer: bool,
     confirmed_at: Option<u64>,
+    /// The number of the first message that was sent after the confirm. That one and all later ones
+    /// must follow it, whichever nodes took them.
+    first_successor: Option<u64>,
     is_delivered: bool,
     is_acknowledged: bool,
     is_consumed: bool,
@@ -55,6 +60,10 @@ pub struct ClusterChecks {
 pub struct ClusterOracle {
     messages: Vec<Message>,
     progress: SortedMap<(u32, String), Progress>,
+    /// The highest delivered number in each group, and in each queue with a single consumer.
+    highest_delivered: SortedMap<String, u64>,
+    /// For each queue with a single consumer, how many messages its lost connections may still hold.
+    stranded: SortedMap<&'static str, u64>,
     /// For each group and client id, the periods in which a connection is known to have owned it.
     owners: SortedMap<String, Vec<(Range<u64>, u32)>>,
     quiet_period: Option<QuietPeriod>,
@@ -78,9 +87,27 @@ impl ClusterOracle {
         self.messages.len() as u64 - 1
     }
 
-    /// Records the confirm of a send.
+    /// Like [`ClusterOracle::send`], for a queue with one consumer that is not exclusive. A
+    /// confirmed message must be delivered before those that are sent after its confirm.
+    pub fn send_to_single_consumer(&mut self, queue: &'static str, sender: u32) -> u64 {
+        let number = self.send(queue, None, sender);
+        self.messages[number as usize].has_single_consumer = true;
+        number
+    }
+
+    /// Records that the single consumer of a queue has lost a connection without a graceful close.
+    /// Until the broker notices, that connection competes with the next one, so up to `credit`
+    /// messages may come late, as on one broker.
+    pub fn lose_consumer(&mut self, queue: &'static str, credit: u32) {
+        *self.stranded.entry(queue).or_default() += u64::from(credit);
+    }
+
+    /// Records the confirm of a send. Only the first confirm of a resent message counts.
     pub fn confirm(&mut self, number: u64, now: u64) {
-        self.messages[number as usize].confirmed_at = Some(now);
+        let next = self.messages.len() as u64;
+        let message = &mut self.messages[number as usize];
+        message.confirmed_at.get_or_insert(now);
+        message.first_successor.get_or_insert(next);
     }
 
     /// Returns whether a message is confirmed and has not been delivered.
@@ -99,6 +126,7 @@ impl ClusterOracle {
         }
 
         self.check_wait(number, now);
+        self.check_successors(number, now);
         let message = &mut self.messages[number as usize];
         let is_first = !message.is_delivered;
         message.is_delivered = true;
@@ -131,6 +159,38 @@ impl ClusterOracle {
         progress.delivered = progress.delivered.max(number);
         self.checks.ordered += 1;
         true
+    }
+
+    /// Checks that a first delivery follows no message that was sent after its confirm.
+    fn check_successors(&mut self, number: u64, now: u64) {
+        let message = &self.messages[number as usize];
+        if message.is_delivered {
+            return;
+        }
+        let scope = match &message.group {
+            Some(group) => group.clone(),
+            None if message.has_single_consumer => {
+                self.checks.ordered += 1;
+                message.queue.to_owned()
+            }
+            None => return,
+        };
+
+        let highest = self.highest_delivered.entry(scope.clone()).or_default();
+        let later = *highest;
+        *highest = later.max(number);
+        if message.first_successor.is_none_or(|first| later < first) {
+            return;
+        }
+
+        let stranded = self.stranded.entry(message.queue).or_default();
+        if *stranded > 0 {
+            *stranded -= 1;
+        } else {
+            self.violations.push(format!(
+                "order: in {scope}, message {number} came after {later}, which was sent after its confirm, at {now} µs"
+            ));
+        }
     }
 
     /// Records that an acknowledgement is about to be sent. Consumers must acknowledge in the order
@@ -200,6 +260,7 @@ impl ClusterOracle {
         let Message {
             queue,
             group: None,
+            has_single_consumer: false,
             is_delivered: false,
             confirmed_at,
             ..

@@ -42,15 +42,15 @@ impl Cluster {
 pub enum Rule {
     /// Exclusive consumers work one at a time, and in order.
     Exclusive,
-    /// On a queue with a home, a group has one consumer and keeps its order.
-    Homed,
-    /// On any queue, so does a group that is sent through one node.
+    /// A group has one consumer and keeps its order.
     Grouped,
-    /// Waiting is bounded although the only consumer keeps up a backlog on its own node.
+    /// Messages keep their order and duplicate ids are recognized, while the producer and the only consumer change nodes.
+    Ordered,
+    /// Waiting is bounded although the only consumer keeps up a backlog of its own.
     Busy,
     /// Waiting is bounded although the only consumer connects once for each message.
     Brief,
-    /// A client id has one connection at a time.
+    /// A client id has one connection at a time. Its queue has no home, so that rivals get confirms in a partition.
     ClientId,
 }
 
@@ -58,8 +58,8 @@ impl Rule {
     /// All rules.
     pub const ALL: [Rule; 6] = [
         Rule::Exclusive,
-        Rule::Homed,
         Rule::Grouped,
+        Rule::Ordered,
         Rule::Busy,
         Rule::Brief,
         Rule::ClientId,
@@ -68,8 +68,8 @@ impl Rule {
     fn routine(self) -> Routine {
         let (queue, grouping) = match self {
             Rule::Exclusive => ("net.exclusive", Grouping::Exclusive),
-            Rule::Homed => ("net.homed", Grouping::Shared),
-            Rule::Grouped => ("net.grouped", Grouping::PerConnection),
+            Rule::Grouped => ("net.grouped", Grouping::Shared),
+            Rule::Ordered => ("net.ordered", Grouping::SingleConsumer),
             Rule::Busy => ("net.busy", Grouping::None),
             Rule::Brief => ("net.brief", Grouping::None),
             Rule::ClientId => ("net.rivals", Grouping::None),
@@ -86,6 +86,8 @@ impl Rule {
             stay_us,
             takes_one: false,
             client_id: None,
+            // Without resends, the unconfirmed sends of a long partition would pile up ahead of a slow consumer.
+            resends: matches!(self, Rule::Ordered | Rule::Busy),
         }
     }
 
@@ -97,7 +99,7 @@ impl Rule {
         match self {
             // Without the setting, only its consumers make the queue exclusive.
             Rule::Exclusive if draw.chance(50) => Some((self.routine().queue, "exclusive", "true")),
-            Rule::Homed => Some((self.routine().queue, "home", "auto")),
+            Rule::ClientId => Some((self.routine().queue, "home", "none")),
             _ => None,
         }
     }
@@ -119,7 +121,14 @@ impl Rule {
             ..base
         };
         let routines = match self {
-            Rule::Exclusive | Rule::Homed | Rule::Grouped => vec![
+            Rule::Ordered => vec![
+                Routine {
+                    backlog: 10,
+                    ..base
+                },
+                consumer,
+            ],
+            Rule::Exclusive | Rule::Grouped => vec![
                 Routine {
                     backlog: 10,
                     ..base
@@ -176,7 +185,7 @@ impl Rule {
     /// Returns how often the rule has been checked.
     pub fn count(self, checks: ClusterChecks) -> u64 {
         match self {
-            Rule::Exclusive | Rule::Homed | Rule::Grouped => checks.ordered,
+            Rule::Exclusive | Rule::Grouped | Rule::Ordered => checks.ordered,
             Rule::Busy | Rule::Brief => checks.timed,
             Rule::ClientId => checks.client_ids,
         }
@@ -214,7 +223,7 @@ pub fn subscribers(topics: &mut Topics, is_immediate: bool) -> Vec<Role> {
 }
 
 /// Returns the clients of [`QUEUE`] and a publisher, which work for about `steps` times `step_us`. No producer resends,
-/// because only a queue with a home recognizes a duplicate from another node.
+/// because the queue may have no home, and then does not recognize a duplicate from another node.
 pub fn workers(draw: &mut Draw, steps: u64, step_us: u64) -> Vec<Role> {
     let habits = Habits {
         volatile: 0,

@@ -6,8 +6,7 @@ use packhorse_history::{ClusterOracle, Definitions};
 /// loss.
 fn kinds(group: Option<&str>, observe: impl FnOnce(&mut ClusterOracle)) -> String {
     let mut oracle = ClusterOracle::default();
-    for _ in 0..3 {
-        let number = oracle.send("q", group, 1);
+    for number in [(); 3].map(|()| oracle.send("q", group, 1)) {
         oracle.confirm(number, 0);
     }
     observe(&mut oracle);
@@ -73,6 +72,49 @@ fn a_new_owner_begins_with_the_oldest_unacknowledged_message() {
         check(&[(0, 2, false), (1, 3, true), (0, 4, false)]),
         "order"
     );
+}
+
+/// Acknowledges the first `count` messages, and returns the number of violations of order.
+fn order_violations(mut oracle: ClusterOracle, count: u64) -> usize {
+    (0..count).for_each(|number| oracle.acknowledge(number));
+    let violations = oracle.violations();
+    assert!(violations.iter().all(|line| line.starts_with("order:")));
+    violations.len()
+}
+
+#[test]
+fn a_confirmed_message_of_a_group_precedes_later_sends_of_any_connection() {
+    for (is_confirmed, expected) in [(true, 1), (false, 0)] {
+        let mut oracle = ClusterOracle::default();
+        let first = oracle.send("q", Some("g"), 1);
+        if is_confirmed {
+            oracle.confirm(first, 0);
+        }
+        let second = oracle.send("q", Some("g"), 2);
+        oracle.confirm(first, 1);
+
+        oracle.deliver(second, 3, 2);
+        oracle.deliver(first, 3, 3);
+        assert_eq!(order_violations(oracle, 2), expected);
+    }
+}
+
+#[test]
+fn only_a_lost_connection_lets_messages_reach_a_single_consumer_late() {
+    for (lost_credit, expected) in [(0, 2), (1, 1), (2, 0)] {
+        let mut oracle = ClusterOracle::default();
+        for sender in 0..3 {
+            let number = oracle.send_to_single_consumer("q", sender);
+            oracle.confirm(number, 0);
+        }
+
+        oracle.lose_consumer("q", lost_credit);
+        // The last delivery is a redelivery, which has no place in the order.
+        for number in [2, 0, 1, 0] {
+            oracle.deliver(number, 9, 0);
+        }
+        assert_eq!(order_violations(oracle, 3), expected);
+    }
 }
 
 #[test]

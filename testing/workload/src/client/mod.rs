@@ -431,7 +431,7 @@ impl Person {
             Role::Help(helper) => helper.lost(around),
             Role::Publish(publisher) => publisher.lost(),
             Role::Subscribe(subscriber) => subscriber.lost(),
-            Role::Visit(visitor) => visitor.lost(),
+            Role::Visit(visitor) => visitor.lost(around),
             Role::Script(scripted) => scripted.lost(around),
         }
 

@@ -9,7 +9,7 @@ use crate::matching::Labels;
 use crate::message::{Outgoing, Shape};
 use packhorse_client_core::{Decision, Verdict};
 use packhorse_history::MessageId;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 const SENDER: u64 = 0;
 const RECEIVER: u64 = 1;
@@ -22,8 +22,8 @@ pub(crate) enum Grouping {
     Exclusive,
     /// Those of each of two groups, to which all connections send.
     Shared,
-    /// Those of one connection, which has its own group.
-    PerConnection,
+    /// All, because the queue has a single consumer, although that is not exclusive.
+    SingleConsumer,
 }
 
 /// What a visitor does on each connection.
@@ -42,6 +42,9 @@ pub(crate) struct Routine {
     /// It leaves after one message.
     pub(crate) takes_one: bool,
     pub(crate) client_id: Option<&'static str>,
+    /// Its messages have duplicate ids. On each new connection it resends the unconfirmed ones, and the latest
+    /// confirmed one.
+    pub(crate) resends: bool,
 }
 
 struct Held {
@@ -62,6 +65,10 @@ struct Visit {
     held: VecDeque<Held>,
     /// The acknowledgements that have no answer, each with its time.
     acknowledged: Vec<(Held, u64)>,
+    /// The visitor has asked to close the connection.
+    is_closing: bool,
+    /// The broker has answered that request, so it holds no delivery for this connection.
+    is_closed: bool,
 }
 
 /// A client that changes its connection often.
@@ -70,6 +77,9 @@ pub struct Visitor {
     draw: Draw,
     /// Its confirmed messages that may be undelivered.
     waiting: Vec<u64>,
+    latest_confirmed: Option<u64>,
+    /// The messages of earlier connections that it has yet to send again.
+    resends: BTreeSet<u64>,
     visit: Visit,
 }
 
@@ -79,6 +89,8 @@ impl Visitor {
             routine,
             draw,
             waiting: Vec::new(),
+            latest_confirmed: None,
+            resends: BTreeSet::new(),
             visit: Visit::default(),
         }
     }
@@ -105,6 +117,7 @@ impl Visitor {
                 self.on_delivery(delivery.number, number, now, cluster);
             }
             Event::Confirmed { delivery, .. } => self.on_ack_confirmed(delivery, cluster),
+            Event::Closed { error: None } => self.visit.is_closed = self.visit.is_closing,
             Event::LinkEnded { error, .. } | Event::SessionEnded { error } if !conn.closing => {
                 return Err(format!("the broker ended a visitor's link: {error:?}"));
             }
@@ -129,7 +142,10 @@ impl Visitor {
 
         cluster.note(visit.id, "sent", number);
         cluster.oracle.confirm(number, now);
-        self.waiting.push(number);
+        self.latest_confirmed = Some(number);
+        if !self.waiting.contains(&number) {
+            self.waiting.push(number);
+        }
 
         if let Some(id) = self.routine.client_id {
             cluster
@@ -220,11 +236,14 @@ impl Visitor {
         if !leaving && around.now_us < self.visit.leaves_at {
             return Ok(());
         }
-        if self.draw.chance(25) {
-            Err("the visitor crashes".into())
-        } else {
-            conn.close(around)
+        // Each crash of a single consumer would excuse some late messages.
+        let may_crash =
+            self.routine.grouping != Grouping::SingleConsumer || self.routine.credit == 0;
+        if may_crash && self.draw.chance(25) {
+            return Err("the visitor crashes".into());
         }
+        self.visit.is_closing = true;
+        conn.close(around)
     }
 
     fn acknowledge(
@@ -251,7 +270,6 @@ impl Visitor {
 
     fn send(&mut self, conn: &mut ClientConnection, around: &mut Around<'_>) -> Result<(), Lost> {
         let cluster = &mut around.books.cluster;
-        let visit = &mut self.visit;
         let Routine {
             queue,
             grouping,
@@ -261,41 +279,76 @@ impl Visitor {
         self.waiting
             .retain(|number| cluster.oracle.is_waiting(*number));
 
-        let missing = backlog.saturating_sub(self.waiting.len() + visit.unconfirmed.len());
+        while let Some(&number) = self.resends.first() {
+            if !conn.wire.can_send(SENDER) {
+                return Ok(());
+            }
+            self.resends.remove(&number);
+            self.transmit(conn, number, None, around.now_us)?;
+        }
+
+        let missing = backlog.saturating_sub(self.waiting.len() + self.visit.unconfirmed.len());
         for _ in 0..missing.min(2) {
             if !cluster.is_sending || !conn.wire.can_send(SENDER) {
                 break;
             }
-            let group = match grouping {
-                Grouping::None | Grouping::Exclusive => None,
-                Grouping::Shared => Some(self.draw.below(2).to_string()),
-                Grouping::PerConnection => Some(visit.id.to_string()),
-            };
 
-            let group = group.as_deref();
-            let number = cluster.oracle.send(
-                queue,
-                group.or((grouping == Grouping::Exclusive).then_some("*")),
-                visit.id,
-            );
-            let id = MessageId::new(visit.id, number);
-            let body = number.to_be_bytes();
-            let labels = Labels {
-                group,
-                ..Labels::default()
+            let sender = self.visit.id;
+            let group = (grouping == Grouping::Shared).then(|| self.draw.below(2).to_string());
+            let number = match grouping {
+                Grouping::None | Grouping::Shared => {
+                    cluster.oracle.send(queue, group.as_deref(), sender)
+                }
+                Grouping::Exclusive => cluster.oracle.send(queue, Some("*"), sender),
+                Grouping::SingleConsumer => cluster.oracle.send_to_single_consumer(queue, sender),
             };
-            visit.unconfirmed.push((number, around.now_us));
-            let outgoing = Outgoing {
-                labels,
-                ..Outgoing::new(id, Shape::default(), &body)
-            };
-            conn.wire.send(SENDER, &outgoing)?;
+            self.transmit(conn, number, group.as_deref(), around.now_us)?;
         }
         Ok(())
     }
 
-    pub(super) fn lost(&mut self) {
-        self.visit = Visit::default();
+    fn transmit(
+        &mut self,
+        conn: &mut ClientConnection,
+        number: u64,
+        group: Option<&str>,
+        now: u64,
+    ) -> Result<(), Lost> {
+        // The id is also the duplicate id, so it must not depend on the connection.
+        let producer = if self.routine.resends {
+            0
+        } else {
+            self.visit.id
+        };
+        let body = number.to_be_bytes();
+        let outgoing = Outgoing {
+            labels: Labels {
+                group,
+                ..Labels::default()
+            },
+            has_duplicate_id: self.routine.resends,
+            ..Outgoing::new(MessageId::new(producer, number), Shape::default(), &body)
+        };
+
+        self.visit.unconfirmed.push((number, now));
+        conn.wire.send(SENDER, &outgoing)?;
+        Ok(())
+    }
+
+    pub(super) fn lost(&mut self, around: &mut Around<'_>) {
+        let visit = std::mem::take(&mut self.visit);
+        let routine = self.routine;
+        if routine.resends {
+            self.resends.extend(self.latest_confirmed);
+            self.resends
+                .extend(visit.unconfirmed.iter().map(|(number, _)| *number));
+        }
+
+        let has_attached = visit.leaves_at > 0;
+        if routine.grouping == Grouping::SingleConsumer && has_attached && !visit.is_closed {
+            let oracle = &mut around.books.cluster.oracle;
+            oracle.lose_consumer(routine.queue, routine.credit);
+        }
     }
 
     pub(super) fn next_at(&self) -> u64 {
