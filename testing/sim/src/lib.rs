@@ -47,7 +47,9 @@ pub use fault::Kind;
 pub use host::NodeSetup;
 pub use message::Shape;
 pub use plan::cluster::{CLUSTER_SEEDS, REMOVAL_SEEDS};
-pub use plan::{AMQP091_SEEDS, NETWORK_SEEDS, Settings, address_of, bridge_to, cluster_member};
+pub use plan::{
+    AMQP091_SEEDS, NETWORK_SEEDS, Settings, address_of, bridge_to, cluster_member, spread_rule,
+};
 #[cfg(feature = "planted")]
 pub use planted::{one as planted_one, plant, planted};
 pub use seam::{Death, Kind as BatchKind, Point};

@@ -5,8 +5,8 @@ mod clients;
 pub(crate) mod cluster;
 mod network;
 
-pub(crate) use network::Topology;
-pub use network::{NETWORK_SEEDS, address_of, bridge_to, cluster_member};
+pub use network::{NETWORK_SEEDS, address_of, bridge_to, cluster_member, spread_rule};
+pub(crate) use network::{Topology, is_spread};
 
 use crate::client::Role;
 use crate::draw::Draw;

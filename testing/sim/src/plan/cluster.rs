@@ -1,6 +1,7 @@
 //! Plans the worlds in which clients and operators use a cluster through a load balancer.
 
-use super::{Fault, Plan, Settings, Topology, address_of, cluster_member, fault};
+use super::network::join_cluster;
+use super::{Fault, Plan, Settings, Topology, address_of, fault};
 use crate::draw::Draw;
 use crate::fault::Kind;
 use crate::host::Setup;
@@ -81,6 +82,6 @@ fn setup(settings: &Settings, host: usize, draw: &mut Draw) -> Setup {
     };
     setup.slow_mail = draw.chance(50);
     setup.checkpoint_us *= 10;
-    setup.node.network.cluster = Some(cluster_member(host));
+    join_cluster(settings.seed, host, &mut setup);
     setup
 }

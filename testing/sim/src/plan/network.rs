@@ -1,12 +1,15 @@
 //! Plans worlds whose brokers exchange messages: which seeds have them, how the brokers are linked and where the consumers are.
 
 use super::PlannedClient;
+use super::cluster::CLUSTER_SEEDS;
 use crate::books::{SHARED_PREFIX, host_name};
 use crate::client::Role;
 use crate::draw::Draw;
 use crate::host::Setup;
+use crate::matching::Matching;
 use crate::topics::TOPIC_SEEDS;
 use packhorse_broker::{Bridge, BridgeDirection, BridgeMode, Cluster, HostPort, Secret};
+use packhorse_model::{AddressRule, PolicyPatch};
 
 /// Every seed between this one and [`TOPIC_SEEDS`] has linked brokers. `--network` adds it to the seeds.
 pub const NETWORK_SEEDS: u64 = 1_000_000_000;
@@ -48,6 +51,36 @@ pub fn cluster_member(host: usize) -> Cluster {
     cluster
 }
 
+/// Returns the rule `home = "none"` for the queues and subscriptions that match `pattern`.
+///
+/// # Panics
+/// If the pattern is invalid.
+pub fn spread_rule(pattern: &str) -> AddressRule {
+    let mut settings = PolicyPatch::default();
+    settings.set("home", "none").expect("the setting is valid");
+    AddressRule::new(pattern.parse().expect("a valid pattern"), settings)
+}
+
+/// Returns whether a queue has no home in the cluster of this seed. A quarter of the queues have none.
+pub(crate) fn is_spread(seed: u64, queue: &str) -> bool {
+    // A last-value queue needs a home.
+    let has_last_values = seed <= CLUSTER_SEEDS && Matching::of_seed(seed) == Matching::Neutral;
+    let stream = 6_000 + queue.bytes().map(u64::from).sum::<u64>();
+    !has_last_values && Draw::new(seed, stream).chance(25)
+}
+
+/// Makes a broker a node of the cluster of this seed.
+pub(super) fn join_cluster(seed: u64, host: usize, setup: &mut Setup) {
+    setup.node.network.cluster = Some(cluster_member(host));
+    // The history has a dead-letter queue for each broker.
+    setup.node.addresses.push(spread_rule("DLQ"));
+    for queue in &setup.queues {
+        if is_spread(seed, queue) {
+            setup.node.addresses.push(spread_rule(queue));
+        }
+    }
+}
+
 impl Topology {
     pub(crate) fn of(seed: u64) -> Option<Topology> {
         use Topology::{Cluster, Dynamic, Pipeline, Static};
@@ -76,7 +109,9 @@ impl Topology {
         for (host, setup) in hosts.iter_mut().enumerate() {
             setup.queues.clone_from(&queues);
             setup.node.network.lanes.return_delay_ms = return_delay_ms;
-            setup.node.network.cluster = (self == Topology::Cluster).then(|| cluster_member(host));
+            if self == Topology::Cluster {
+                join_cluster(seed, host, setup);
+            }
         }
 
         let last = hosts.len() - 1;

@@ -29,7 +29,9 @@ const LOG_TIMERS_US: u64 = 15_000_000;
 
 /// Returns whether another node may have lent or returned a message to a queue since `since_us`.
 fn may_have_borrowed(world: &mut World, host: usize, queue: &str, since_us: u64) -> bool {
-    if world.topology != Some(Topology::Cluster) || world.press.matching == Matching::None {
+    let is_plainly_spread =
+        crate::plan::is_spread(world.seed, queue) && world.press.matching == Matching::None;
+    if world.topology != Some(Topology::Cluster) || is_plainly_spread {
         return false;
     }
     let filter = LaneFilter {

@@ -252,9 +252,14 @@ impl Director {
         !has_faults && self.partition.is_none() && self.replacement.is_none() && is_meshed(world)
     }
 
+    /// Returns whether the rule bounds the waiting in a queue with a home.
+    fn times_a_home(&self) -> bool {
+        matches!(self.rule, Rule::Busy | Rule::Brief)
+    }
+
     /// Returns the least duration of the calm period.
     fn calm_us(&self) -> u64 {
-        if matches!(self.rule, Rule::Busy | Rule::Brief) {
+        if self.times_a_home() {
             CALM_US
         } else {
             STEP_US
@@ -262,8 +267,10 @@ impl Director {
     }
 
     fn begin_calm(&mut self, world: &mut World) -> Stage {
-        // Messages must go round a broken link, including those that were in transit on it.
-        let breaks_link = self.has_operators && world.hosts.len() > 2 && self.draw.chance(20);
+        // The messages of a spread queue must go round a broken link, including those that were in transit on it. A node
+        // that cannot reach a home waits for it.
+        let may_break_link = self.has_operators && world.hosts.len() > 2 && !self.times_a_home();
+        let breaks_link = may_break_link && self.draw.chance(20);
         if breaks_link {
             self.separate(world, 1, CALM_US);
         }

@@ -118,6 +118,11 @@ impl World {
         self.arm_net(to_client, stream, Way::ToClient);
     }
 
+    /// Refuses new connections between two brokers, and leaves the present ones alone.
+    pub(super) fn refuse_dials(&mut self, a: usize, b: usize) {
+        self.partitions.pairs.extend([(a, b), (b, a)]);
+    }
+
     /// Cuts the connections between two brokers and refuses new ones, or allows them again.
     pub(super) fn set_partition(&mut self, a: usize, b: usize, apart: bool) {
         for (host, peer) in [(a, b), (b, a)] {

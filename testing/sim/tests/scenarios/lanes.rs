@@ -4,6 +4,7 @@ mod connections;
 mod crashes;
 mod demand;
 mod flow;
+mod homes;
 mod matching;
 mod refusals;
 mod replies;
@@ -18,7 +19,7 @@ use packhorse_broker::{
 use packhorse_client_core::Verdict;
 use packhorse_model::QueueLimits;
 use packhorse_sim::{
-    Got, NodeSetup, Receiver, Script, Sender, Shape, Who, bridge_to, cluster_member,
+    Got, NodeSetup, Receiver, Script, Sender, Shape, Who, bridge_to, cluster_member, spread_rule,
 };
 
 const A: usize = 0;
@@ -58,6 +59,15 @@ fn cluster(size: usize) -> Vec<NodeSetup> {
     nodes
 }
 
+/// Returns a cluster whose queues and subscriptions have no home, so that messages only follow demand.
+fn spread_cluster(size: usize) -> Vec<NodeSetup> {
+    let mut nodes = cluster(size);
+    for node in &mut nodes {
+        node.addresses.push(spread_rule("#"));
+    }
+    nodes
+}
+
 /// Starts brokers and lets them connect. Odd seeds have two shards.
 fn start(seed: u64, nodes: &[NodeSetup]) -> Script {
     let mut script = Script::network(seed, 1 + (seed % 2) as u16, &[Q, OTHER], nodes);
@@ -74,9 +84,9 @@ fn run(seed: u64, nodes: &[NodeSetup], scenario: impl Fn(&mut Script)) {
     }
 }
 
-/// Runs a scenario in a cluster of two nodes, and over a bridge that follows demand.
+/// Runs a scenario in a cluster of two nodes without homes, and over a bridge that follows demand.
 fn run_on_demand(seed: u64, scenario: impl Fn(&mut Script)) {
-    run(seed, &cluster(2), &scenario);
+    run(seed, &spread_cluster(2), &scenario);
     run(seed, &[node([on_demand(B, 8)]), node([])], &scenario);
 }
 

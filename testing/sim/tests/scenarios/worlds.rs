@@ -60,7 +60,7 @@ fn a_topic_feeds_subscriptions_on_four_shards_through_faults() {
 
 #[test]
 fn a_cluster_is_one_broker_while_nodes_join_leave_crash_and_are_separated() {
-    // Seed 62 sends groups while a link is broken, and seed 81 has a steady backlog of one message.
+    // Seed 62 checks order and duplicate ids across nodes, and seed 81 has a steady backlog.
     for seed in (1..=20).chain([62, 81]) {
         let verdict = run(&Settings::new(CLUSTER_SEEDS + seed));
         assert!(

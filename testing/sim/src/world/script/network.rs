@@ -70,24 +70,31 @@ impl Script {
         self.world.set_partition(a, b, false);
     }
 
+    /// Like [`Script::partition`], but the present connections fall silent instead of ending.
+    pub fn partition_silently(&mut self, a: usize, b: usize) -> Held {
+        self.world.refuse_dials(a, b);
+        Held([self.pause_streams(a, b), self.pause_streams(b, a)].concat())
+    }
+
     /// Holds back what one broker sends to another on their present connections.
     pub fn hold(&mut self, from: usize, to: usize) -> Held {
-        let streams = self
-            .world
-            .net
-            .peer_streams(from)
-            .into_iter()
-            .filter(|(_, peer)| *peer == to);
-        let held = Held(streams.map(|(stream, _)| stream).collect());
+        let streams = self.pause_streams(from, to);
         assert!(
-            !held.0.is_empty(),
+            !streams.is_empty(),
             "broker {from} is not connected to broker {to}"
         );
+        Held(streams)
+    }
 
-        for stream in held.0.iter() {
-            self.world.net.pause(*stream, Way::ToClient, true);
+    fn pause_streams(&mut self, from: usize, to: usize) -> Vec<usize> {
+        let mut paused = Vec::new();
+        for (stream, peer) in self.world.net.peer_streams(from) {
+            if peer == to {
+                self.world.net.pause(stream, Way::ToClient, true);
+                paused.push(stream);
+            }
         }
-        held
+        paused
     }
 
     /// Holds back what the broker sends to a client.

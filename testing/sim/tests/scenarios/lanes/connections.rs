@@ -37,7 +37,7 @@ fn strand_fifty(script: &mut Script) -> Receiver {
 /// Fault scenario FS-11.
 #[test]
 fn messages_moving_to_a_lost_node_go_to_no_other() {
-    run(11, &cluster(3), |script| {
+    run(11, &spread_cluster(3), |script| {
         let at_b = strand_fifty(script);
         script.partition(B, C);
         let (who, at_c) = consumer(script.at(C), Q, 100);
@@ -58,7 +58,7 @@ fn messages_moving_to_a_lost_node_go_to_no_other() {
 /// Fault scenario FS-12.
 #[test]
 fn abandoning_a_peer_returns_its_messages_in_place_and_flagged() {
-    run(12, &cluster(2), |script| {
+    run(12, &spread_cluster(2), |script| {
         strand_fifty(script);
         script.at(B).replace_disk(SimDisk::new(12));
         script.wait(40 * SECOND);

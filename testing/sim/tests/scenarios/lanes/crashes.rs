@@ -52,7 +52,7 @@ fn a_source_that_dies_before_sending_holds_its_messages_until_the_reconcile() {
 /// Fault scenario FS-04.
 #[test]
 fn a_local_consumer_gets_only_what_was_never_sent() {
-    each_death(40, &cluster(2), |script, death| {
+    each_death(40, &spread_cluster(2), |script, death| {
         let (sender, _, remote) = open_lane(script, 20);
         script.hold(B, A);
         send(script, sender, 50);

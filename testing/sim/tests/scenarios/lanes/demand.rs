@@ -52,7 +52,7 @@ fn a_consumer_that_alternates_between_nodes_causes_no_ping_pong() {
     const BACKLOG: usize = 10_000;
     const PER_STAY: usize = BACKLOG / 100;
     const STAYS: usize = 1_200;
-    run(14, &cluster(2), |script| {
+    run(14, &spread_cluster(2), |script| {
         let sender = fill(script, Q, BACKLOG);
         let began_us = script.now_us();
         let mut consumed = [0; 2];
@@ -93,15 +93,11 @@ fn a_consumer_that_alternates_between_nodes_causes_no_ping_pong() {
         let at_b = counts(script.at(B), Q).0;
         assert_eq!(
             (at_a, at_b),
-            (BACKLOG as u64, 0),
-            "what the last stay has left resumes its position"
+            ((BACKLOG - PER_STAY) as u64, PER_STAY as u64),
+            "what the last stay has left stays on its node"
         );
-        assert_eq!(
-            sent,
-            (consumed[B] + PER_STAY) as u64,
-            "nothing else moves twice"
-        );
-        assert_eq!(returned, PER_STAY as u64, "nothing else moves twice");
+        assert_eq!(sent, (consumed[B] + PER_STAY) as u64, "nothing moves twice");
+        assert_eq!(returned, 0, "nothing moves without demand");
 
         let turns = script.turns();
         script.wait(10 * SECOND);
@@ -117,7 +113,7 @@ fn a_consumer_that_alternates_between_nodes_causes_no_ping_pong() {
 /// Fault scenario FS-14.
 #[test]
 fn a_message_that_has_bounced_too_often_waits_longer_but_still_moves() {
-    let mut nodes = cluster(2);
+    let mut nodes = spread_cluster(2);
     for node in nodes.iter_mut() {
         node.network.lanes.return_delay_ms = 0;
     }
@@ -324,7 +320,7 @@ fn a_local_consumer_that_takes_nothing_does_not_keep_messages_from_others() {
 /// Fault scenario FS-99.
 #[test]
 fn a_message_that_has_moved_before_blocks_no_fresh_ones() {
-    run(99, &cluster(3), |script| {
+    run(99, &spread_cluster(3), |script| {
         let first = fill(script, Q, 5);
         pull(script.at(B), 5, 0);
         fill(script, Q, 20);

@@ -44,7 +44,7 @@ fn a_busy_target_gets_every_message_in_order_without_a_reconnect() {
 /// Fault scenario FS-02.
 #[test]
 fn a_message_that_the_target_never_takes_stays_and_delays_no_other() {
-    let mut nodes = cluster(2);
+    let mut nodes = spread_cluster(2);
     nodes[B].max_message_bytes = 10_000;
     run(2, &nodes, |script| {
         let sender = producer(script, Q);

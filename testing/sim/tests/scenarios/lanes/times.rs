@@ -51,7 +51,7 @@ fn a_message_that_expires_while_it_moves_expires_exactly_once() {
 
 #[test]
 fn a_delayed_message_waits_at_its_first_broker_and_is_delayed_only_once() {
-    for nodes in [bridged(100), cluster(2)] {
+    for nodes in [bridged(100), spread_cluster(2)] {
         run(1, &nodes, |script| {
             let (sender, _, receiver) = open_lane(script, 10);
             script.set_times(4_000, 3_000);

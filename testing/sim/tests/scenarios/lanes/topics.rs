@@ -1,6 +1,6 @@
 //! Topics across brokers.
 
-use super::{A, B, C, SECOND, cluster, eventually, node, on_demand, run, traffic};
+use super::{A, B, C, SECOND, eventually, node, on_demand, run, spread_cluster, traffic};
 use packhorse_broker::{Command, Reply, TopicCommand, TopicReply};
 use packhorse_journal::sim::CrashMode;
 use packhorse_sim::{Death, Script};
@@ -33,7 +33,7 @@ fn a_ring_gives_each_topic_subscriber_every_message_once() {
 /// Fault scenario FS-84.
 #[test]
 fn a_durable_subscription_gets_remote_messages_across_restarts_until_it_is_removed() {
-    for (nodes, order) in [cluster(2), vec![node([on_demand(B, 8)]), node([])]]
+    for (nodes, order) in [spread_cluster(2), vec![node([on_demand(B, 8)]), node([])]]
         .iter()
         .flat_map(|nodes| [(nodes, [A, B]), (nodes, [B, A])])
     {
