@@ -11,7 +11,7 @@ use std::process::Command;
 pub(crate) const USAGE: &str = "\
 cargo xtask crash --kills N | --power N | --flushes N | --xa N | --pipeline N | --transform N | --giant BYTES |
                   --failover N | --nodes N | --balanced N | --definitions N | --store postgres |
-                  --replicas N | --planted [--seed S] [ARGS…]
+                  --partitions N | --replicas N | --planted [--seed S] [ARGS…]
 
   --kills N      kill the broker with SIGKILL N times under load, then check the clients' histories
   --power N      the same with power cuts, which lose unsynced data (needs root and /dev/fuse)
@@ -23,6 +23,7 @@ cargo xtask crash --kills N | --power N | --flushes N | --xa N | --pipeline N | 
   --giant BYTES  kill the broker before, during and after commits of transactions of this size
   --nodes N      kill the nodes of a cluster and disturb their connections; takes --kills [default: 100],
                  --messages [default: 10000 per kill], and --bridges for a ring of static bridges instead
+  --partitions N  separate a producer's node from a consumer's 15 times, in each of N new clusters
   --balanced N   kill nodes of a cluster N times, and separate and replace them, while clients pick nodes at random;
                  takes --store [default: journal] and --wait-limit-ms [default: 2000]
   --definitions N  apply N faults to clusters whose clients contend for definitions and claims; takes --store, --bin
@@ -163,6 +164,7 @@ fn campaigns(bridges: bool, on_postgres: bool) -> Vec<(&'static str, &'static st
         ("nodes", nodes),
         ("balanced", balanced),
         ("definitions", definitions),
+        ("partitions", "partitions of a new cluster"),
         ("replicas", "replica sets under faults"),
         ("patroni", "take-overs with Patroni"),
         ("postgres", "PostgreSQL take-over"),

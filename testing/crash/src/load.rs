@@ -22,7 +22,7 @@ pub enum Again {
     /// Messages are never resent. Those unconfirmed when a connection broke keep an unknown outcome.
     Never,
     /// Each message has its producer and number as its duplicate id, so a producer that has lost its state may resend
-    /// all of them.
+    /// all of them. Each connection begins with the first unconfirmed message.
     ByIds,
     /// The link numbers its messages (`docs/formats/amqp-dedup.md`). Those unconfirmed when a connection broke are
     /// resent on the next one.
@@ -91,12 +91,16 @@ impl Producer {
             .buffer_bytes(usize::MAX);
         let mut next = self.sent.len();
         let mut pending = VecDeque::new();
-        if let Again::ByNumbers(numbering) = &self.again {
-            options = options.numbering(numbering);
-            next = numbering
-                .unconfirmed()
-                .next()
-                .map_or(next, |number| number as usize);
+        match &self.again {
+            Again::Never => {}
+            Again::ByIds => next = self.sent.iter().take_while(|confirmed| **confirmed).count(),
+            Again::ByNumbers(numbering) => {
+                options = options.numbering(numbering);
+                next = numbering
+                    .unconfirmed()
+                    .next()
+                    .map_or(next, |number| number as usize);
+            }
         }
 
         let producer = connection

@@ -48,6 +48,8 @@ enum Verb {
     Giant(Branches),
     /// Connects --count brokers, then kills them and disturbs their connections while messages move
     Nodes(Nodes),
+    /// Separates a producer's node from a consumer's 15 times, in each of --count new clusters
+    Partitions(Branches),
     /// Kills nodes of a cluster --count times, and separates and replaces them, while clients pick nodes at random
     Balanced(Balanced),
     /// Applies --count faults to clusters whose clients contend for definitions and claims
@@ -223,6 +225,7 @@ fn main() -> ExitCode {
         Verb::Transform(options) => branches(&options, "transform", transformed),
         Verb::Giant(options) => branches(&options, "giant", giant::run),
         Verb::Nodes(options) => network(&options),
+        Verb::Partitions(options) => branches(&options, "partitions", nodes::partitions::run),
         Verb::Balanced(options) => behind_balancer(&options),
         Verb::Definitions(options) => contested_definitions(&options),
         Verb::Replicas(options) => replica_sets(&options),

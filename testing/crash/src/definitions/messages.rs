@@ -1,6 +1,7 @@
 //! Publishers that use a route on any node as soon as one node has acknowledged it.
 
 use super::clients::{Channel, Ports, Stomp};
+use super::relay::NAMES;
 use super::round::Scene;
 use crate::Random;
 use crate::transact::Figures;
@@ -23,6 +24,8 @@ enum Via {
 struct Route {
     via: Via,
     name: String,
+    /// Its queue has no home, so each message stays on the node that has confirmed it.
+    is_spread: bool,
 }
 
 impl Route {
@@ -43,12 +46,27 @@ impl Route {
             );
         }
 
-        node.call("PUT", &format!("queues/{name}"), &json!({}))?;
+        let settings = if self.is_spread {
+            json!({ "home": "none" })
+        } else {
+            json!({})
+        };
+        node.call("PUT", &format!("queues/{name}"), &settings)?;
         node.call(
             "POST",
             "exchanges/amq.direct/bind",
             &json!({ "destination": name, "key": name }),
         )
+    }
+
+    /// Returns the node that stores what `node` has just confirmed, if `node` can tell.
+    fn holder(&self, scene: &Scene, node: usize) -> Option<usize> {
+        if self.is_spread {
+            return Some(node);
+        }
+        let resource = format!("addresses/{}", self.queue());
+        let address = scene.ports[node].call("GET", &resource, &Value::Null)?;
+        NAMES.iter().position(|name| address["home_node"] == *name)
     }
 
     fn delete(&self, node: &Ports) -> Option<Value> {
@@ -69,6 +87,8 @@ impl Route {
 struct Confirmed {
     route: Route,
     node: usize,
+    /// The node that stores it, if that is known.
+    holder: Option<usize>,
     body: String,
     sent_ms: u64,
     confirmed_ms: u64,
@@ -83,7 +103,7 @@ pub(super) struct DiskLoss {
 
 impl DiskLoss {
     fn covers(&self, message: &Confirmed) -> bool {
-        message.node == self.node
+        message.holder.is_none_or(|holder| holder == self.node)
             && self.from_ms <= message.confirmed_ms
             && message.sent_ms <= self.until_ms
     }
@@ -99,8 +119,10 @@ impl Messages {
     /// Adds a route. Half of them have a predecessor, whose deletion must not hit them later.
     pub(super) fn add_route(&self, scene: &Scene, node: usize, random: &mut Random) -> Option<()> {
         let ports = &scene.ports[node];
+        let via = *random.pick(&[Via::Queue, Via::Exchange, Via::Topic]);
         let route = Route {
-            via: *random.pick(&[Via::Queue, Via::Exchange, Via::Topic]),
+            via,
+            is_spread: via != Via::Topic && random.below(3) == 0,
             name: format!("route-{node}-{}", scene.now_ms()),
         };
 
@@ -137,9 +159,11 @@ impl Messages {
             }
 
             let confirmed_ms = scene.now_ms();
+            let holder = route.holder(scene, node);
             self.confirmed.lock().unwrap().push(Confirmed {
                 route,
                 node,
+                holder,
                 body,
                 sent_ms,
                 confirmed_ms,
@@ -172,8 +196,8 @@ impl Messages {
             } = message;
             let mut nodes = std::iter::once(*node).chain(0..scene.ports.len());
             let is_accounted_for = losses.iter().any(|loss| loss.covers(message))
-                || nodes.any(|node| holds(node, route.queue(), body))
-                || (route.via == Via::Queue && holds(*node, "DLQ".into(), body));
+                || nodes.clone().any(|node| holds(node, route.queue(), body))
+                || (route.via == Via::Queue && nodes.any(|node| holds(node, "DLQ".into(), body)));
             if !is_accounted_for {
                 missing.push(format!("{message:?}"));
             }

@@ -17,11 +17,14 @@ use std::sync::mpsc::Receiver;
 const DIRECT: [&str; 5] = ["direct.0", "direct.1", "direct.2", "direct.3", "direct.4"];
 /// Gets one message per round, of a size that brokers stream from a file.
 const LARGE: &str = "large";
-/// Has consumers on all nodes but the producer's.
+/// Has no home, and consumers on all nodes but the producer's.
 const SHARED: &str = "shared";
-/// Has producers on all nodes, and one consumer that changes its node now and then.
+/// Has producers that change their nodes in each round and use duplicate ids, and one consumer that changes its node
+/// now and then.
 const ROAMING: &str = "roaming";
 const CREDIT: u32 = 300;
+/// How many confirmed messages a producer of [`ROAMING`] sends again through its next node.
+const REPEATS: usize = 20;
 
 /// How the nodes are connected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,6 +91,8 @@ fn start_nodes(dir: &Path, plan: Plan) -> Vec<Node> {
             "data.checkpoint_bytes=2MiB",
             "--set",
             "queues.delivery_limit=0",
+            "--set",
+            "queues.duplicate_ids=500000",
         ]);
         nodes.push(
             if plan.topology == Topology::Cluster {
@@ -127,6 +132,7 @@ impl Campaign {
         }
 
         if plan.topology == Topology::Cluster {
+            nodes[0].cli(&format!("queue create {SHARED} --home none"));
             sources.extend((0..plan.nodes).map(|node| (node, ROAMING)));
             sources.push((0, SHARED));
             sinks.extend((1..plan.nodes).map(|node| (node, SHARED)));
@@ -140,9 +146,14 @@ impl Campaign {
             } else {
                 100 * usize::from(id)
             };
+            let again = if queue == ROAMING {
+                Again::ByIds
+            } else {
+                Again::ByNumbers(Numbering::new([id; 16]))
+            };
             let producer = Producer {
                 most: 0,
-                again: Again::ByNumbers(Numbering::new([id; 16])),
+                again,
                 ..Producer::new(id.into(), queue, 200, size)
             };
             producers.push((node, producer));
@@ -169,7 +180,12 @@ impl Campaign {
         let mut threshold = self.received();
         let total = share * (self.producers.len() - 1);
         let mut running = Vec::new();
-        for (node, mut producer) in self.producers.drain(..) {
+        for (mut node, mut producer) in self.producers.drain(..) {
+            if producer.queue == ROAMING {
+                node = (node + 1) % self.nodes.len();
+                let kept = producer.sent.len().saturating_sub(REPEATS);
+                producer.sent[kept..].fill(false);
+            }
             producer.most += if producer.queue == LARGE { 1 } else { share };
             running.push((node, self.nodes[node].produce(producer)));
         }
@@ -305,8 +321,7 @@ impl Campaign {
             figures.count("confirmed", confirmed.count() as u64);
             figures.count("deliveries", received.len() as u64);
 
-            let several_routes = [SHARED, ROAMING].contains(&queue);
-            let found = if several_routes {
+            let found = if queue == SHARED {
                 judge_unordered(senders, received)
             } else {
                 judge(senders, received)

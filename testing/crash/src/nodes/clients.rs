@@ -105,7 +105,7 @@ impl Node {
     }
 }
 
-/// Returns every loss, duplicate and change of order, for messages that had only one route.
+/// Returns every loss, duplicate and change of order, for a queue with one consumer at a time.
 pub fn judge<'p>(
     producers: impl IntoIterator<Item = &'p Producer>,
     received: Vec<Receipt>,

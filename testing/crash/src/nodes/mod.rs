@@ -3,6 +3,7 @@
 mod campaign;
 mod clients;
 mod node;
+pub mod partitions;
 
 pub use campaign::{Plan, Topology, run};
 pub use clients::{Running, judge, judge_unordered};

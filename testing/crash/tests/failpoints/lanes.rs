@@ -203,6 +203,8 @@ fn cluster_with_lost_node<const N: usize>(others: [&str; N]) -> (Scene, u64, [No
     let others = others.map(|name| Node::new(dir.path(), name).member(Some(&a)).started());
     others.iter().chain([&a, &b]).for_each(Node::await_ready);
 
+    // With a home, the next consumer would wait for the lost node.
+    a.cli(&format!("queue create {QUEUE} --home none"));
     let sent = a.fill(QUEUE, MESSAGES as usize);
     arm(&b, "dst.before_store_sync", "crash");
     let consumer = b.consume(Consumer::new(QUEUE, 50));

@@ -23,7 +23,7 @@ fn the_others_go_on(cluster: &mut Cluster) {
     cluster.publish(A, "without-subscriber");
     assert!(Jms::connect(&cluster.nodes[B], "ID:app-1-1-0:1").can_recover());
     an_empty_home_has_moved(cluster);
-    a_purge_succeeds(cluster);
+    a_purge_without_the_home_fails(cluster);
 
     subscriber.close();
     cluster.nodes[B].until("the auto-deletion", || !cluster.is_bound(B, "events"));
@@ -34,6 +34,7 @@ fn the_others_go_on(cluster: &mut Cluster) {
     cluster.nodes[C].start();
     cluster.await_health();
     a_deleted_queue_leaves_nothing_to_its_successor(cluster);
+    cluster.await_depth("purged", 1);
     values.join().unwrap();
     assert_eq!(cluster.receive(B, "latest"), "new");
 }
@@ -60,7 +61,7 @@ fn give_node_c_its_queues(cluster: &Cluster) {
     }
 }
 
-/// The sends may wait for the home.
+/// The sends wait for the home.
 fn send_an_old_and_a_new_value(cluster: &Cluster) -> JoinHandle<()> {
     let sends = [(cluster.stomp(A), "old"), (cluster.stomp(B), "new")];
     thread::spawn(move || {
@@ -77,16 +78,15 @@ fn an_empty_home_has_moved(cluster: &Cluster) {
     assert_eq!(cluster.receive(B, "single"), "second");
 }
 
-fn a_purge_succeeds(cluster: &Cluster) {
-    cluster.publish(B, "purged");
+fn a_purge_without_the_home_fails(cluster: &Cluster) {
     let purge = Method::QueuePurge {
         queue: "purged",
         no_wait: false,
     };
-    let reply = cluster.channel(A).call(purge, |reply| {
-        matches!(reply, Method::QueuePurgeOk { messages: 1 })
-    });
-    assert!(reply.is_some(), "the purge must report node B's message");
+    let reply = cluster
+        .channel(A)
+        .call(purge, |reply| matches!(reply, Method::QueuePurgeOk { .. }));
+    assert!(reply.is_none(), "the purge cannot reach node C's message");
 }
 
 fn a_deleted_queue_leaves_nothing_to_its_successor(cluster: &Cluster) {

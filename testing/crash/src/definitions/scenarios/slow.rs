@@ -36,10 +36,11 @@ fn consume_auto_delete_queue(cluster: &Cluster) -> Channel {
     let mut consumer = cluster.channel(B);
     let is_declared = |reply: &Method<'_>| matches!(reply, Method::QueueDeclareOk { .. });
     consumer.call(declare, is_declared).unwrap();
-    consumer.consume("jobs", 1).unwrap();
 
+    // The first use makes A the home.
     let bodies = (0..MESSAGES).map(|number| number.to_string());
     cluster.channel(A).publish_all("", "jobs", bodies).unwrap();
+    consumer.consume("jobs", 1).unwrap();
     consumer
 }
 
@@ -110,6 +111,8 @@ fn exclusive_owners_outlast_a_flush_that_hangs() {
     start(cluster);
     forget_refusals(cluster);
     cluster.create_bound(A, "orders");
+    // The queue gets its home now, so that the later message needs only one flush.
+    cluster.publish(A, "orders");
 
     let mut owners = [A, B, C].map(|node| cluster.channel(node));
     for (node, owner) in owners.iter_mut().enumerate() {

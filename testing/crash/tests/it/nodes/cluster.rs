@@ -2,7 +2,7 @@
 
 use super::NONE;
 use packhorse_crash::Consumer;
-use packhorse_crash::nodes::{Node, SECRET, judge, judge_unordered};
+use packhorse_crash::nodes::{Node, SECRET, judge};
 use tempfile::TempDir;
 
 fn cluster() -> (TempDir, Node, Node) {
@@ -80,7 +80,7 @@ fn a_drained_node_can_be_removed() {
         a.try_cli("cluster drain --timeout 100ms").status.code(),
         Some(1)
     );
-    assert_eq!(judge_unordered([&small], b.take("small", 8)), NONE);
+    assert_eq!(judge([&small], b.take("small", 8)), NONE);
     assert!(
         a.cli("cluster drain --timeout 90s")
             .contains("is drained and holds 0 messages")

@@ -175,6 +175,8 @@ fn either_of_two_nodes_makes_changes_while_the_other_is_stopped() {
 #[test]
 fn the_last_of_three_nodes_is_not_ready_until_a_second_returns() {
     let (_dir, mut nodes) = cluster(3);
+    // A home that holds a message takes further ones without a majority.
+    nodes[0].cli("send first x");
     nodes[1].kill();
     nodes[2].kill();
     nodes[0].until("the end of readiness", || !is_ready(&nodes[0]));
