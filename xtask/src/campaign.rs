@@ -87,7 +87,7 @@ const PARTS: &[Part] = &[
     Part::recorded("balanced", "crash --balanced 100 --store postgres"),
     Part::new(
         "definitions",
-        "test differential -- --peer cluster --seeds 100",
+        "test differential -- --peer cluster --seeds 250",
     ),
     Part::new(
         "definitions",
@@ -95,7 +95,7 @@ const PARTS: &[Part] = &[
     ),
     Part::new(
         "definitions",
-        "test differential -- --peer core-cluster --seeds 100",
+        "test differential -- --peer core-cluster --seeds 250",
     ),
     Part::new(
         "definitions",

@@ -1,8 +1,7 @@
 //! The suites that compare three nodes with a single broker, on the scripts of the other suites.
 //!
-//! The seed chooses each connection's node, so a script meets the same nodes when it is repeated or shrunk.
+//! The seed chooses a node for each connection and reconnection, so a script meets the same nodes when it is repeated or shrunk.
 
-mod routes;
 mod workers;
 
 use std::time::Duration;
@@ -10,7 +9,7 @@ use std::time::Duration;
 use fastrand::Rng;
 use serde_json::{Value as Json, json};
 
-use super::intended::{Handling, Intended};
+use super::intended::{Intended, avoided};
 use super::script::Script;
 use super::{Reference, Suite, artemis, rabbitmq};
 use crate::broker::Source;
@@ -21,28 +20,14 @@ const ALL_NODES: Reference = Reference::SingleBroker {
 };
 const ONE_STOPPED: Reference = Reference::SingleBroker { stops_a_node: true };
 
+/// A node keeps non-persistent messages across a graceful shutdown, and a single broker drops them.
+const INTENDED: &[Intended] = &[avoided("Non-persistent messages")];
+
 pub(super) const AMQP091: Suite = Suite {
     name: "cluster",
     reference: ALL_NODES,
     generate: |seed| amqp091_script(seed, 3),
-    intended: &[
-        Intended {
-            name: "Order",
-            handling: Handling::Explained(routes::amqp091_has_overtaken),
-        },
-        Intended {
-            name: "Limits of queues, users and virtual hosts",
-            handling: Handling::Avoided,
-        },
-        Intended {
-            name: "Non-persistent messages",
-            handling: Handling::Avoided,
-        },
-        Intended {
-            name: "Consumer priorities",
-            handling: Handling::Avoided,
-        },
-    ],
+    intended: INTENDED,
     ..rabbitmq::SUITE
 };
 
@@ -66,20 +51,7 @@ pub(super) const CORE: Suite = Suite {
     name: "core-cluster",
     reference: ALL_NODES,
     generate: |seed| core_script(seed, 3),
-    intended: &[
-        Intended {
-            name: "Order",
-            handling: Handling::Explained(routes::core_has_overtaken),
-        },
-        Intended {
-            name: "Non-persistent messages",
-            handling: Handling::Avoided,
-        },
-        Intended {
-            name: "Duplicate ids",
-            handling: Handling::Avoided,
-        },
-    ],
+    intended: INTENDED,
     ..artemis::SUITE
 };
 
@@ -89,9 +61,6 @@ pub(super) const CORE_NODE_DOWN: Suite = Suite {
     generate: |seed| core_script(seed, 2),
     ..CORE
 };
-
-/// The limits of a queue, which each node applies to its own messages.
-const PER_NODE_ARGUMENTS: [&str; 3] = ["x-max-length", "x-max-length-bytes", "x-overflow"];
 
 /// Above the size from which the Core client streams a message, and above a frame of AMQP 0-9-1.
 const LARGE_BODY_BYTES: u32 = 200_000;
@@ -158,28 +127,20 @@ fn amqp091_script(seed: u64, node_count: u8) -> Script {
     enlarge_bodies(&mut script, seed, "publish", "size");
     let mut rng = Rng::with_seed(!seed);
 
-    let nodes = Json::from_iter(["a", "b", "c"].map(|name| (name, rng.u8(..node_count))));
-    script
-        .steps
-        .insert(0, json!({"do": "place", "nodes": nodes}));
+    script.steps.insert(0, json!({"do": "place"}));
+    for step in &mut script.steps {
+        if matches!(
+            step["do"].as_str(),
+            Some("place" | "disconnect" | "restart")
+        ) {
+            step["nodes"] =
+                Json::from_iter(["a", "b", "c"].map(|name| (name, rng.u8(..node_count))));
+        }
+    }
 
     for step in before_restart(&mut script) {
         if step["do"] == "publish" {
             step["properties"]["delivery_mode"] = 2.into();
-        }
-    }
-
-    // Priorities apply across nodes, but not on a node where `basic.get` has just polled.
-    script
-        .steps
-        .retain(|step| step["arguments"]["x-priority"].is_null());
-
-    for step in &mut script.steps {
-        if let Some(arguments) = step
-            .get_mut("arguments")
-            .and_then(|arguments| arguments.as_object_mut())
-        {
-            arguments.retain(|name, _| !PER_NODE_ARGUMENTS.contains(&name.as_str()));
         }
     }
     script
@@ -201,15 +162,27 @@ fn core_script(seed: u64, node_count: u8) -> Script {
             step["nonPersistent"] = false.into();
         }
     }
-
-    // Each node checks duplicate ids on its own, so an id is repeated only through the same node.
-    let placed = script.steps.clone();
-    for step in &mut script.steps {
-        if let Some(id) = step["id"].as_str()
-            && let Some(node) = routes::node_of(&placed, step)
-        {
-            step["id"] = format!("{id}-at-{node}").into();
-        }
-    }
     script
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn connections_change_nodes_and_queues_have_limits() {
+        let scripts = Vec::from_iter((0..50).map(|seed| amqp091_script(seed, 3)));
+        let changes_nodes = |script: &Script| {
+            let first = &script.steps[0]["nodes"];
+            let mut disconnects = script
+                .steps
+                .iter()
+                .filter(|step| step["do"] == "disconnect");
+            disconnects.any(|step| step["nodes"]["b"].is_u64() && step["nodes"]["b"] != first["b"])
+        };
+        assert!(scripts.iter().any(changes_nodes));
+
+        let mut steps = scripts.iter().flat_map(|script| &script.steps);
+        assert!(steps.any(|step| step["arguments"]["x-max-length"].is_u64()));
+    }
 }

@@ -146,10 +146,12 @@ class Script:
     # Connections
 
     async def do_place(self, step: Json) -> None:
-        self.application.nodes = step["nodes"]
+        """Chooses the nodes of a cluster for the connections that are opened from now on."""
+        self.application.nodes.update(step.get("nodes", {}))
 
-    async def do_restart(self, _step: Json) -> None:
+    async def do_restart(self, step: Json) -> None:
         """Reconnects, and deletes what only Packhorse keeps across a restart."""
+        await self.do_place(step)
         application = self.application
         consumed = {
             queue
@@ -171,6 +173,7 @@ class Script:
         self.hides_redelivered = self.has_published_transient
 
     async def do_disconnect(self, step: Json) -> None:
+        await self.do_place(step)
         is_abrupt = step.get("abrupt", False)
         await self.application.close_connection(step["connection"], is_abrupt)
         await self.application.await_quiet()
