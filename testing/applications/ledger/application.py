@@ -14,7 +14,7 @@ from .clients import (
     RECONNECTING_URLS,
     Resend,
 )
-from .deployments import Deployment
+from .deployments import SPREAD_PREFIX, Deployment
 from .habits import Habits
 from .launcher import Launcher
 
@@ -27,7 +27,7 @@ def may_send_twice(habits: Habits, url_kind: str, has_one_store: bool) -> bool:
     if url_kind in RECONNECTING_URLS:
         resend = habits.client.resend_with_failover
 
-    is_recognized = resend is Resend.NUMBERED and has_one_store
+    is_recognized = habits.identified or (resend is Resend.NUMBERED and has_one_store)
     return resend is not Resend.NEVER and not is_recognized and habits.send_batch == 1
 
 
@@ -46,6 +46,7 @@ def contract_of(habits: Habits, has_one_store: bool) -> Contract:
         at_most_once=habits.mode == "none",
         resends=may_send_twice(habits, url_kind, has_one_store),
         groups=habits.groups,
+        ordered_queues=habits.destinations if habits.ordered else 0,
     )
 
 
@@ -74,8 +75,9 @@ class Application:
         self.next_number = first
         # The numbers of the latest producer.
         self.sending = range(0)
-        self.destinations = [f"{self.name}-in{n}" for n in range(habits.destinations)]
-        self.output = f"{self.name}-out"
+        prefix = SPREAD_PREFIX + self.name if habits.spread else self.name
+        self.destinations = [f"{prefix}-in{n}" for n in range(habits.destinations)]
+        self.output = f"{prefix}-out"
 
         # The names of all instances so far, and of the latest one in each role.
         self.instances: list[str] = []

@@ -19,6 +19,9 @@ class Contract:
     releases_failures: bool = False
     # The number of message groups, if any. A message's group is its number modulo this.
     groups: int = 0
+    # The number of its queues if each has one consumer and keeps its order, or else 0.
+    # A message's queue is its number modulo this.
+    ordered_queues: int = 0
 
 
 class Ledger:
@@ -43,6 +46,8 @@ class Ledger:
         # The keys of `received` and `output` are in the order of their first occurrence.
         self.received: Counter[int] = Counter()
         self.unflagged: Counter[int] = Counter()
+        # The messages that were flagged when the application first saw them.
+        self.first_flagged: set[int] = set()
         self.processed: Counter[int] = Counter()
         self.rolled_back: Counter[int] = Counter()
         self.committed: Counter[int] = Counter()
@@ -61,6 +66,8 @@ class Ledger:
                 self.received[int(number)] += 1
                 self.unflagged[int(number)] += 1
             case ["redelivered", number]:
+                if int(number) not in self.received:
+                    self.first_flagged.add(int(number))
                 self.received[int(number)] += 1
             case ["threw", number]:
                 if self.contract.releases_failures:
@@ -120,25 +127,28 @@ class Ledger:
         resends = self.interruptions if self.contract.resends else Counter()
         return {n for n, count in counts.items() if count > 1 + resends[n]}
 
-    def overtaken(self, numbers: Iterable[int]) -> set[int]:
-        """Returns the confirmed messages that follow a later message of their group.
+    def overtaken(self, numbers: Iterable[int], groups: int) -> set[int]:
+        """Returns the confirmed messages that follow a later one of their group or queue.
 
         An unconfirmed message has no place in the order, because its send may still be on
         its way when the producer continues on a new connection.
         """
-        if self.contract.groups == 0:
+        if groups == 0:
             return set()
 
         overtaken = set()
         highest: dict[int, int] = {}
         for number in numbers:
-            group = number % self.contract.groups
+            group = number % groups
             highest[group] = max(number, highest.get(group, number))
             if number < highest[group]:
                 overtaken.add(number)
         return overtaken & self.confirmed
 
     def violations(self) -> dict[str, set[int]]:
+        groups = self.contract.groups
+        # A redelivery may come from a lost connection, which competes with its successor.
+        fresh = [number for number in self.received if number not in self.first_flagged]
         found = {
             "confirmed but not processed": self.outstanding() - self.dead_letters,
             "dead-lettered although healthy": self.dead_letters,
@@ -146,7 +156,10 @@ class Ledger:
             "committed twice": self.repeated(self.committed),
             "never sent": {*self.received, *self.output} - self.sent,
             "damaged": self.damaged,
-            "overtaken in their group": self.overtaken(self.received),
+            "overtaken in their group": self.overtaken(self.received, groups),
+            "overtaken in their queue": self.overtaken(
+                fresh, self.contract.ordered_queues
+            ),
         }
 
         # The output settles every commit that was in doubt.
@@ -155,7 +168,9 @@ class Ledger:
             due |= set(self.committed)
             found["processed but not moved"] = due - set(self.output)
             found["moved twice"] = {n for n, count in self.output.items() if count > 1}
-            found["moved out of their group's order"] = self.overtaken(self.output)
+            found["moved out of their group's order"] = self.overtaken(
+                self.output, groups
+            )
 
         if self.sent_in_calm.isdisjoint(self.confirmed):
             found["unconfirmed after the last event"] = self.sent_in_calm

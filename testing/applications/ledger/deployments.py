@@ -31,6 +31,9 @@ from .replicas import (
 
 REPLICAS = "replicas"
 
+# A cluster gives no home to the queues whose names begin with this.
+SPREAD_PREFIX = "spread."
+
 PAUSE = "pause"
 UPGRADE = "upgrade"
 # The events after which another member leads a replica set.
@@ -356,8 +359,14 @@ class Cluster(ThreeNodes):
     def peer_port(self, node: Node) -> Port:
         return node.peers
 
+    def start(self) -> None:
+        rule = f'[[address]]\nmatch = "{SPREAD_PREFIX}#"\nhome = "none"\n'
+        (self.setup.directory / "cluster.toml").write_text(rule)
+        super().start()
+
     def arguments(self, node: Node) -> list[str]:
         arguments = ["--data", node.name, "--node", node.name, "--shards", "2"]
+        arguments += ["--config", "cluster.toml"]
         arguments += ["--cluster", "ledger", "--join", self.peer_address(self.nodes[0])]
         if self.link_proxies:
             arguments += ["--advertise", self.peer_address(node)]

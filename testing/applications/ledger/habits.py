@@ -51,6 +51,12 @@ class Habits:
     redeclares: bool = False
     # The number of message groups, if any. A message's group is its number modulo this.
     groups: int = 0
+    # Whether each queue's only consumer must get its messages in order.
+    ordered: bool = False
+    # Whether its messages have duplicate ids.
+    identified: bool = False
+    # Whether its queues have no home in a cluster.
+    spread: bool = False
 
     def __str__(self) -> str:
         words = [self.client.name, self.framework, self.mode, self.url_kind]

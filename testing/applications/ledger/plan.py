@@ -125,6 +125,8 @@ def draw_plan(seed: int, deployment: str | None = None) -> Plan:
     if deployment == REPLICAS:
         include_take_over(Random(f"take-over {seed}"), events)
     applications = draw_applications(seed)
+    if deployment == "cluster":
+        draw_cluster_habits(seed, applications)
 
     # A backlog alone would not keep all consumers busy through a series.
     if len(events) == SERIES_LENGTH:
@@ -152,6 +154,27 @@ def draw_applications(seed: int) -> list[Habits]:
         draw_habits(Random(f"application {seed} {index}"))
         for index in range(APPLICATIONS_PER_RUN)
     ]
+
+
+def draw_cluster_habits(seed: int, applications: list[Habits]) -> None:
+    """Spreads the queues of some applications, and has the others check their homes."""
+    random = Random(f"homes {seed}")
+    for habits in applications:
+        if habits.topic:
+            continue
+        if random.random() < 0.2:
+            habits.spread = True
+            continue
+
+        is_jms = habits.framework in JMS_FRAMEWORKS
+        habits.identified = is_jms and habits.send_batch == 1
+
+        # Celery's pool works on several messages at once.
+        is_serial = habits.framework != "celery" and habits.mode != "none"
+        if is_serial and habits.consumers_per_destination == 1:
+            habits.ordered = True
+        elif can_check_groups(habits):
+            habits.groups = habits.destinations * random.choice([1, 3, 5])
 
 
 def draw_events(random: Random, faults: list[str]) -> list[Event]:
@@ -197,6 +220,8 @@ def draw_slow_plan(seed: int, deployment: str | None) -> Plan:
     conditions = replace(conditions, has_pauses=PAUSE in kinds)
 
     applications = draw_applications(seed)
+    if deployment == "cluster":
+        draw_cluster_habits(seed, applications)
     if conditions.link_mbit:
         fill_link(applications[0])
     for habits in applications:
@@ -255,7 +280,7 @@ def draw_long_work_plan(seed: int, deployment: str | None) -> Plan:
     applications = draw_applications(seed)
     for habits in applications:
         lengthen_work(habits, work_ms, len(events))
-        if DEPLOYMENTS[deployment].has_one_store and can_check_groups(habits):
+        if can_check_groups(habits):
             # A multiple of the destinations keeps each group in one queue.
             habits.groups = habits.destinations * random.choice([1, 3, 5])
     return Plan(seed, deployment, events, applications)

@@ -118,7 +118,14 @@ class CheckerTest(unittest.TestCase):
             lines = BOTH_SENT + FAULT + LATER + late
             self.expect(GROUPED, lines, "overtaken in their group")
 
-    def test_only_a_group_has_an_order(self) -> None:
+    def test_only_a_flagged_message_may_reach_a_single_consumer_late(self) -> None:
+        ordered = Contract(ordered_queues=2)
+        self.expect(ordered, BOTH_SENT + FIRST + LATER)
+        self.expect(ordered, BOTH_SENT + LATER + FIRST, "overtaken in their queue")
+        self.expect(ordered, BOTH_SENT + FAULT + LATER + AGAIN)
+        self.expect(ordered, [*SENT, "sending 2", "delivered 2", *FIRST])
+
+    def test_other_contracts_have_no_order(self) -> None:
         self.expect(PLAIN, BOTH_SENT + LATER + FIRST)
         self.expect(GROUPED, [*SENT, "sending 2", "delivered 2", *FIRST])
 

@@ -177,11 +177,19 @@ class PlanTest(unittest.TestCase):
             contract = contract_of(habits, has_one_store=True)
             self.assertEqual(contract.groups, habits.groups, habits)
 
-    def test_only_long_work_on_one_store_has_groups(self) -> None:
-        plans = [draw_plan(seed) for seed in [*range(1, 51), *SLOW_SEEDS[:50]]]
-        plans += [draw_plan(seed, "cluster") for seed in LONG_WORK_SEEDS[:50]]
-        for plan in plans:
-            self.assertFalse(any(habits.groups for habits in plan.applications), plan)
+    def test_a_cluster_checks_order_and_duplicate_ids_unless_a_queue_is_spread(
+        self,
+    ) -> None:
+        plans = [draw_plan(seed, "cluster") for seed in range(1, 101)]
+        applications = [habits for plan in plans for habits in plan.applications]
+        for name in ["spread", "ordered", "groups", "identified"]:
+            self.assertTrue(any(getattr(one, name) for one in applications), name)
+
+        for habits in applications:
+            contract = contract_of(habits, has_one_store=False)
+            is_checked = contract.groups or contract.ordered_queues or habits.identified
+            self.assertFalse(habits.spread and is_checked, habits)
+            self.assertFalse(habits.identified and contract.resends, habits)
 
     def test_each_client_and_url_meets_each_loss(self) -> None:
         drawn = set()

@@ -65,6 +65,9 @@ abstract class JmsApplication implements Application {
             if (instance.number("groups") > 0) {
                 message.setStringProperty("JMSXGroupID", "group" + number % instance.number("groups"));
             }
+            if (instance.flag("identified")) {
+                message.setStringProperty("_AMQ_DUPL_ID", "message" + number);
+            }
             producer.send(destination, message);
             batch.add(number);
         }
