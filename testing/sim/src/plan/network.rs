@@ -72,8 +72,6 @@ pub(crate) fn is_spread(seed: u64, queue: &str) -> bool {
 /// Makes a broker a node of the cluster of this seed.
 pub(super) fn join_cluster(seed: u64, host: usize, setup: &mut Setup) {
     setup.node.network.cluster = Some(cluster_member(host));
-    // The history has a dead-letter queue for each broker.
-    setup.node.addresses.push(spread_rule("DLQ"));
     for queue in &setup.queues {
         if is_spread(seed, queue) {
             setup.node.addresses.push(spread_rule(queue));
