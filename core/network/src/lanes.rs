@@ -484,7 +484,7 @@ impl Lanes {
 
     /// Gives each queue the turn's confirms and commit replies that must wait for its home node.
     #[inline]
-    fn hold_replies_for_homes(&mut self, cx: &Context, queues: &mut QueueSet) {
+    fn hold_replies_for_homes(&mut self, cx: &mut Context, queues: &mut QueueSet) {
         for (id, send) in queues.remote_homes_mut().take_sends() {
             self.by_queue
                 .entry(id)

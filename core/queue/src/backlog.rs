@@ -15,9 +15,10 @@ use packhorse_model::Head;
 
 /// What a node of a cluster keeps its messages from while it cannot tell whether a consumer waits for
 /// them. Only the queue's home can.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Sparing {
     /// All rules apply.
+    #[default]
     Nothing,
     /// Limits and newer values remove no message.
     FromLimits,

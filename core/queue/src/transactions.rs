@@ -265,6 +265,13 @@ impl Transactions {
         self.parts.get(&txn).is_some_and(|part| !part.closed)
     }
 
+    /// Returns whether an undecided transaction has sent to this queue, if only a duplicate.
+    pub fn has_sent(&self, txn: TxnId) -> bool {
+        self.parts
+            .get(&txn)
+            .is_some_and(|part| !part.adds.is_empty() || part.duplicates.adds > 0)
+    }
+
     /// Returns whether an undecided transaction has consumed from this queue.
     pub fn has_consumed(&self, txn: TxnId) -> bool {
         self.parts

@@ -13,7 +13,9 @@ use crate::error::{Error, ErrorKind};
 use crate::mail::{
     AGENT, Answer, Body, Due, LanesMail, LinkRef, LinksMail, Pacing, Payload, STORE_OUTBOX,
 };
-use packhorse_model::{Head, Identity, OnFull, QueueId, QueueKind, Sequence, SortedMap, SortedSet};
+use packhorse_model::{
+    Head, Identity, OnFull, QueueId, QueueKind, Sequence, SortedMap, SortedSet, TxnId,
+};
 use packhorse_queue::{KnownIds, Limit, Queue};
 use packhorse_store::Ticket;
 
@@ -33,7 +35,9 @@ pub enum HeldReply {
     },
     /// Waits for all messages that are in the queue now. None of them can be refused any more.
     AfterAll(Due),
-    /// As `AfterAll`, for a commit. Its messages do not wait for capacity at the home.
+    /// No reply, but the note that a transaction has committed messages. They do not wait for capacity.
+    Committed,
+    /// Waits for the messages that have been committed.
     Commit(Due),
 }
 
@@ -88,7 +92,6 @@ struct TopicReply {
     topic: QueueId,
     /// The topic's next sequence number at the end of the reply's first turn.
     below: Option<Sequence>,
-    is_commit: bool,
     reply: Due,
 }
 
@@ -142,7 +145,6 @@ impl RemoteHomes {
             self.topic_replies.push(TopicReply {
                 topic: queue,
                 below: None,
-                is_commit,
                 reply,
             });
         } else if is_commit {
@@ -280,6 +282,15 @@ impl Driver {
             && (id.kind() != QueueKind::Topic || self.remote_targets(slot).next().is_some())
     }
 
+    /// Notes a transaction that is about to commit, if it has messages for a home on another node.
+    #[inline]
+    pub(super) fn note_commit(&mut self, id: QueueId, txn: TxnId) {
+        let has_sent = |queue: &Queue| queue.transactions().has_sent(txn);
+        if self.remote_homes.contains(id) && self.slots.get(id).is_some_and(has_sent) {
+            self.remote_homes.replies.push((id, HeldReply::Committed));
+        }
+    }
+
     fn remote_targets(&self, slot: usize) -> impl Iterator<Item = QueueId> {
         let targets = self
             .sources
@@ -305,7 +316,7 @@ impl Driver {
             } else {
                 let targets = Vec::from_iter(self.remote_targets(slot));
                 self.remote_homes
-                    .hold_for_all(cx, &targets, held.is_commit, held.reply);
+                    .hold_for_all(cx, &targets, false, held.reply);
             }
         }
     }

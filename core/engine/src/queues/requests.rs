@@ -7,7 +7,7 @@ use super::subscribers::Consumers;
 use super::watch::Watches;
 use crate::context::Context;
 use crate::mail::Request;
-use packhorse_model::QueueId;
+use packhorse_model::{QueueId, Resolution};
 use packhorse_queue::Input;
 
 /// The owners that serve producers, consumers and transactions.
@@ -146,6 +146,10 @@ impl Requests<'_> {
             } => {
                 if let Some(tracer) = &mut self.publisher.driver.tracer {
                     tracer.resolve(id, txn, resolution, cx.now.wall_ms);
+                }
+
+                if resolution == Resolution::Commit {
+                    self.publisher.driver.note_commit(id, txn);
                 }
 
                 let buffers = self

@@ -4,6 +4,7 @@
 use super::driver::Driver;
 use crate::context::Context;
 use crate::per_slot::PerSlot;
+use packhorse_catalog::Mode;
 use packhorse_model::{NO_HOME, OnFull, QueueId, QueueKind, is_system_queue};
 use packhorse_queue::{Gate, Queue, Sparing};
 
@@ -78,6 +79,11 @@ pub fn needs_home(cx: &Context, queue: &Queue) -> bool {
     let Some(cluster) = &cx.network.cluster else {
         return false;
     };
+    // A broker that stays out of its cluster serves its own data.
+    if cx.mode() == Mode::Alone {
+        return false;
+    }
+
     let moves_between_nodes = match queue.id().kind() {
         _ if queue.id().is_transient() => return false,
         QueueKind::Queue if !is_system_queue(queue.name().as_str()) => cluster.redistribute,

@@ -48,6 +48,8 @@ pub(super) struct Incoming {
     route: Bytes,
     /// Whether `route` begins at this queue, so that the message is coming back.
     is_returning: bool,
+    /// Whether `route` comes straight from the producer's node.
+    is_first_transfer: bool,
     /// Counts of arrivals by the batch that they wait for.
     unflushed: VecDeque<(Ticket, u64)>,
     upload: Option<Box<Upload>>,
@@ -131,6 +133,7 @@ impl Incoming {
             released: None,
             route: Bytes::new(),
             is_returning: false,
+            is_first_transfer: false,
             unflushed: VecDeque::new(),
             upload: None,
         }
@@ -295,8 +298,19 @@ impl Incoming {
                 transfer.route.split_off_last();
             }
         }
-        let checks_duplicate =
-            checks.id.is_none() && via.is_some_and(drops_duplicates) && is_new(&transfer);
+        if self.route != transfer.route {
+            let route = Route::decode(transfer.route).ok();
+            self.is_returning = route
+                .as_ref()
+                .is_some_and(|route| route.is_origin(env.broker(), env.id));
+            self.is_first_transfer = route.is_some_and(|route| route.transfers() == 1);
+            self.route = Bytes::copy_from_slice(transfer.route);
+        }
+
+        // Any message that does not come straight from its producer's node may have been here before.
+        let is_new =
+            self.is_first_transfer && transfer.overlay.is_none() && transfer.deliveries == 0;
+        let checks_duplicate = is_new && checks.id.is_none() && via.is_some_and(drops_duplicates);
 
         // The source adds an empty overlay only to exempt a message from the duplicate check.
         if transfer
@@ -305,12 +319,6 @@ impl Incoming {
             .is_some_and(|overlay| *overlay == Overlay::default())
         {
             transfer.overlay = None;
-        }
-
-        if self.route != transfer.route {
-            self.is_returning = Route::decode(transfer.route)
-                .is_ok_and(|route| route.is_origin(env.broker(), env.id));
-            self.route = Bytes::copy_from_slice(transfer.route);
         }
 
         if self.has_overtaken_confirm(env, transfer.home_sequence, outgoing) {
@@ -759,14 +767,6 @@ impl Incoming {
         };
         env.shared.outlets.send(session, &frame);
     }
-}
-
-/// Returns whether a message comes straight from its producer's node. Any other may have been here
-/// before.
-fn is_new(transfer: &Transfer<'_>) -> bool {
-    transfer.overlay.is_none()
-        && transfer.deliveries == 0
-        && Route::decode(transfer.route).is_ok_and(|route| route.transfers() == 1)
 }
 
 /// Returns whether the duplicate ids of this peer's messages are checked.

@@ -54,6 +54,7 @@ pub(super) struct OrderState {
     was_homed: bool,
     /// Since when neither this node nor a connected home has known which consumers wait.
     undecided_ms: Option<u64>,
+    sparing: Sparing,
     /// When to repeat the request for a home, in monotonic milliseconds.
     next_request_ms: u64,
     /// When to ask again for the claims of a silent home.
@@ -77,7 +78,7 @@ enum Role {
     #[default]
     NoHome,
     /// This node is the home.
-    Home(Home),
+    Home(Box<Home>),
     /// This node has given up being the home, or may have, and the catalog does not say so yet.
     Yielded,
     /// Another node is the home.
@@ -189,6 +190,9 @@ impl Visit<'_, '_> {
         self.queue_lanes.activity.demand.consumers > 0
             || !self.queue_lanes.unconfirmed.is_empty()
             || self.env.queue().is_some_and(has_entries)
+            || self
+                .nodes()
+                .any(|from| from.remote.evacuates && from.remote.supply > 0)
     }
 
     /// Returns whether a static bridge of this node takes the queue's messages.
@@ -389,7 +393,9 @@ impl OrderState {
     fn update_sparing(&mut self, visit: &mut Visit<'_, '_>, is_homed: bool) {
         let (decides, reaches_home) = match &self.role {
             Role::Home(home) => {
-                let is_sure = !self.awaits_log(visit.env.cx) && !home.is_rearranging();
+                let is_sure = !self.awaits_log(visit.env.cx)
+                    && !home.is_rearranging()
+                    && !visit.env.shared.shutdown.has_begun();
                 (is_sure && !self.loans.has_absent_borrower(visit), false)
             }
             Role::Follower { home, .. } => (visit.is_bridged(), visit.node(*home).is_some()),
@@ -425,7 +431,7 @@ impl OrderState {
         for pairing in visit.nodes_mut() {
             pairing.restrictions.may_supply = may_supply;
         }
-        visit.env.set_sparing(sparing);
+        self.sparing = sparing;
     }
 
     /// Releases the held confirms that are due, and tells all shards whether to hold further ones.
@@ -542,19 +548,6 @@ fn can_have_home(env: &Env<'_>) -> bool {
     matches!(env.id.kind(), QueueKind::Queue | QueueKind::Subscription) && !env.id.is_transient()
 }
 
-impl Env<'_> {
-    fn set_sparing(&mut self, sparing: Sparing) {
-        if self
-            .queue()
-            .is_some_and(|queue| queue.entries().sparing() != sparing)
-        {
-            self.queues.change(self.cx, self.id, |queue, _, _| {
-                queue.entries_mut().set_sparing(sparing)
-            });
-        }
-    }
-}
-
 impl QueueLanes {
     /// Returns the pairing over the newest session to a node.
     fn pairing_to_node(&self, node: BrokerId) -> Option<&Pairing> {
@@ -605,7 +598,7 @@ impl QueueLanes {
             (Some(new), Role::Follower { home, .. }) if new == *home => return,
             (Some(new), _) if new == env.broker() => {
                 let holder = ordering.loans.exclusive_borrower().unwrap_or(new);
-                Role::Home(Home::new(env.now_ms(), Some(holder)))
+                Role::Home(Box::new(Home::new(env.now_ms(), Some(holder))))
             }
             (Some(home), _) => Role::Follower {
                 home,
@@ -663,7 +656,7 @@ impl QueueLanes {
             ordering.update(&mut visit);
         } else {
             visit.share_usage();
-            visit.env.set_sparing(Sparing::Nothing);
+            ordering.sparing = Sparing::Nothing;
         }
         ordering.update_confirms(&mut visit);
 
@@ -678,6 +671,32 @@ impl QueueLanes {
                 .change(env.cx, env.id, |queue, _, _| gate.install(queue));
         }
         self.ordering = Some(ordering);
+    }
+
+    /// Tells the queue which rules must leave its messages alone. Call this after sending.
+    pub(super) fn apply_sparing(&self, env: &mut Env<'_>) {
+        let Some(queue) = env.queue() else { return };
+        let mut sparing = self
+            .ordering
+            .as_ref()
+            .map_or(Sparing::Nothing, |ordering| ordering.sparing);
+
+        // A consumer with a selector may want more messages than its node's credit says.
+        let may_match = |to: &Pairing| {
+            to.restrictions.report.is_home
+                && to.remote.selectors.iter().any(|(_, credit)| *credit > 0)
+                && (to.backlog > 0 || queue.ready() == 0)
+                && !gathering::is_silent(env.cx, to.session.peer())
+        };
+        if self.pairings.iter().any(may_match) {
+            sparing = Sparing::FromExpiry;
+        }
+
+        if queue.entries().sparing() != sparing {
+            env.queues.change(env.cx, env.id, |queue, _, _| {
+                queue.entries_mut().set_sparing(sparing)
+            });
+        }
     }
 
     /// Makes the home gather the queue's messages for a command that begins now.

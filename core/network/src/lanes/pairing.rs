@@ -482,7 +482,9 @@ impl Pairing {
         let Some((sent, sent_ms)) = &self.exchange.sent else {
             return true;
         };
-        (sent.supply > 0) != (state.supply > 0)
+        // A node without consumers need not hear at once whether the home has messages.
+        let is_supply_urgent = !self.restrictions.report.is_home || self.has_demand();
+        (is_supply_urgent && (sent.supply > 0) != (state.supply > 0))
             || sent.evacuates != state.evacuates
             || sent.withholds != state.withholds
             || sent.refusal != state.refusal

@@ -259,6 +259,7 @@ impl QueueLanes {
         if let Some(name) = self.name.clone() {
             self.send(env, &name);
             self.report_peer_credit(env);
+            self.apply_sparing(env);
             let holds_drains = self.receive(env, &name);
             let is_watched = !self.pairings.is_empty() || self.ordering.is_some();
             env.queues.watch(env.id, is_watched, holds_drains);

@@ -13,6 +13,10 @@ use packhorse_queue::{Limit, Queue};
 use packhorse_store::Ticket;
 use std::collections::VecDeque;
 
+/// The most messages of one queue whose checks are remembered. The home takes further ones as it takes
+/// those from before a restart.
+const MAX_SENDS: usize = 1 << 16;
+
 #[derive(Debug, Default)]
 pub(super) struct Unconfirmed {
     waiters: VecDeque<Waiter>,
@@ -26,6 +30,8 @@ pub(super) struct Unconfirmed {
     relied_on_below: Sequence,
     /// The messages below this sequence number were committed, or stored before the queue had this home.
     accepted_below: Sequence,
+    /// The sequence number after the latest committed message.
+    committed_below: Sequence,
 }
 
 #[derive(Debug)]
@@ -37,12 +43,37 @@ struct Waiter {
     reply: HeldReply,
 }
 
+impl Waiter {
+    /// Takes over confirms that continue its own, and returns whether they do.
+    fn extend(&mut self, next: &HeldReply) -> bool {
+        if let HeldReply::Confirms {
+            link, tag, count, ..
+        } = &mut self.reply
+            && let HeldReply::Confirms {
+                link: next_link,
+                tag: next_tag,
+                sequence,
+                count: added,
+            } = next
+            && (*link, tag.checked_add(*count), self.below)
+                == (*next_link, Some(*next_tag), *sequence)
+        {
+            *count += added;
+            return true;
+        }
+        false
+    }
+}
+
 impl Unconfirmed {
     pub(super) fn is_empty(&self) -> bool {
         self.waiters.is_empty() && self.sends.is_empty()
     }
 
     pub(super) fn add_send(&mut self, send: ForwardedSend) {
+        if self.sends.len() >= MAX_SENDS {
+            return;
+        }
         let at = self
             .sends
             .partition_point(|other| other.sequence < send.sequence);
@@ -50,7 +81,7 @@ impl Unconfirmed {
     }
 
     /// Holds a reply until the home has its messages. `queue` is `None` if that was deleted.
-    pub(super) fn hold(&mut self, cx: &Context, queue: Option<&Queue>, reply: HeldReply) {
+    pub(super) fn hold(&mut self, cx: &mut Context, queue: Option<&Queue>, reply: HeldReply) {
         let next_sequence = queue.map_or(0, |queue| queue.entries().next_sequence());
         let below = match reply {
             HeldReply::Confirms {
@@ -60,20 +91,38 @@ impl Unconfirmed {
                 self.relied_on_below = next_sequence;
                 next_sequence
             }
-            HeldReply::Commit(_) => {
+            HeldReply::Committed => {
+                self.committed_below = next_sequence;
+                self.relied_on_below = next_sequence;
                 // A queue that drops its oldest has room for any commit.
                 if queue.is_some_and(|queue| !queue.capacity().drops_oldest()) {
                     self.accepted_below = next_sequence;
                 }
-                next_sequence
+                return;
             }
+            // A transaction that has only consumed must not wait behind the sends to a full queue.
+            HeldReply::Commit(reply) if self.committed_below <= self.floor => {
+                return reply.send(&mut cx.outbox);
+            }
+            HeldReply::Commit(_) => self.committed_below,
         };
 
-        self.waiters.push_back(Waiter {
+        // A producer that goes on while the home is down extends one waiter.
+        if let Some(last) = self.waiters.back_mut()
+            && last.extend(&reply)
+        {
+            last.below = below;
+            last.stored_by = cx.storage.last_written();
+            return;
+        }
+
+        let waiter = Waiter {
             below,
             stored_by: cx.storage.last_written(),
             reply,
-        });
+        };
+        let at = self.waiters.partition_point(|other| other.below <= below);
+        self.waiters.insert(at, waiter);
     }
 
     /// Notes that the messages now in the queue may have been confirmed without its home.
@@ -119,7 +168,7 @@ impl Unconfirmed {
     /// Releases the replies whose messages have left.
     pub(super) fn release_forwarded(&mut self, env: &mut Env<'_>, home: Option<BrokerId>) {
         let Some(queue) = env.queue() else { return };
-        if self.is_empty() && self.floor >= self.accepted_below {
+        if self.is_empty() && self.floor >= self.accepted_below.max(self.committed_below) {
             return;
         }
 

@@ -10,8 +10,8 @@ use std::fmt;
 
 const FIRST_RETRY_MS: u64 = 100;
 const MAX_RETRY_MS: u64 = 3_000;
-/// The longest delay for a known node. If that returns with an empty disk, it must be dialed
-/// before it founds a cluster of its own.
+/// The longest delay for a node. One that returns with an empty disk must be dialed before it founds
+/// a cluster of its own, and one that has not joined has nobody who dials it.
 const MAX_NODE_RETRY_MS: u64 = 400;
 /// The longest delay after a refusal. It exceeds [`MAX_RETRY_MS`] because a refusal usually lasts
 /// until an operator acts, and the peer logs each attempt.
@@ -200,7 +200,7 @@ impl Dials {
 
         let max_ms = if why.is_refusal() {
             MAX_REFUSED_RETRY_MS
-        } else if matches!(dial.plan, DialPlan::Node(..)) && dial.broker.is_some() {
+        } else if matches!(dial.plan, DialPlan::Node(..)) {
             MAX_NODE_RETRY_MS
         } else {
             MAX_RETRY_MS

@@ -110,7 +110,6 @@ const INTENDED: &[Intended] = &[
     avoided("A declaration adds `x-single-active-consumer=false`"),
     avoided("A restart with a non-durable queue, or an auto-delete queue that has consumers"),
     avoided("The flag `redelivered` after a restart has dropped transient messages"),
-    avoided("Queue limits in a cluster"),
     avoided("A node of a cluster is unreachable"),
     avoided("An AMQP 1.0 message has a `group-id`"),
     avoided("An AMQP 1.0 message has no route"),

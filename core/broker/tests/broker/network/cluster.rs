@@ -206,7 +206,10 @@ fn a_drain_empties_the_node_in_order_and_closes_its_lanes() {
         mesh.spread();
         crate::address_settings::set_rules(
             &mut mesh[A],
-            &[("limited", "max_messages=4 full=reject")],
+            &[
+                ("#", "home=none"),
+                ("limited", "max_messages=4 full=reject"),
+            ],
         );
         mesh.fill(A, "visiting", 0..5);
         let c = mesh[B].client("holder");

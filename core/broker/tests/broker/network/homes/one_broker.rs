@@ -2,6 +2,7 @@
 
 use super::{Consumer, declare, fill, fill_unconfirmed, heal, identified, isolate};
 use crate::address_settings::change;
+use crate::amqp091::client::Rabbit;
 use crate::network::fairness::clusters;
 use crate::network::{A, B, C, fresh, offer, send};
 use crate::timers::delayed;
@@ -238,5 +239,27 @@ fn a_publish_waits_for_the_home_of_a_durable_subscription() {
         heal(mesh);
         assert_eq!(mesh[B][publisher].confirmed(link).len(), 1);
         assert_eq!(DURABLE.take_at(mesh, B, "client"), [0, 1]);
+    });
+}
+
+#[test]
+fn a_commit_that_only_consumes_lets_no_waiting_message_into_a_full_queue() {
+    clusters(|mesh| {
+        declare(mesh, &[("max_messages", "3"), ("home", "a")]);
+        let (producer, link) = burst(mesh, B, 0..0);
+        mesh.pass(100);
+        fill(mesh, A, 0..3);
+        for number in 3..6 {
+            mesh[B][producer].send(link, Msg::new(number).bytes());
+        }
+
+        let mut worker = Rabbit::connect(&mut mesh[B]);
+        worker.write(&mut mesh[B], "transacted; get q");
+        mesh.pass(500);
+        worker.exchange(&mut mesh[B], "");
+        worker.write(&mut mesh[B], "ack 1; commit");
+        mesh.pass(500);
+        assert_eq!(mesh[B][producer].confirmed(link).len(), 1);
+        assert_eq!(mesh.depths("q")[A], 3);
     });
 }
