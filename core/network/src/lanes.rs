@@ -383,6 +383,8 @@ impl Lanes {
             }
             LanesMail::Abandon(abandonment) => self.abandon(host, abandonment),
             LanesMail::Hold(round) => self.on_hold(host, round),
+            LanesMail::Gather { command, queue, id } => self.on_gather(host, command, queue, id),
+            LanesMail::EndGathering(queue, id) => self.end_gathering(host.cx, queue, id),
         }
     }
 
