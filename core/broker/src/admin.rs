@@ -440,6 +440,10 @@ impl Executor<'_> {
             Command::Retained(_) => here,
             Command::TxPart { queue, .. } => self.cx.outbox.owner(*queue),
 
+            Command::Messages {
+                command: MessageCommand::RecordPause(_),
+                ..
+            } => REGISTRY,
             // An insert creates a missing queue, and any shard can request that.
             Command::Messages {
                 queue,

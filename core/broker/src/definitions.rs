@@ -23,7 +23,7 @@ use packhorse_catalog::{DeclaredQueue, Disposal, Key, Kind, LogPhase, Mode};
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::{
     DefinitionsMail, Eviction, QueueDefinition, REGISTRY, ReplayMail, ServiceEvent,
-    StoredGeneration, SubscriptionKey, UndoRecord,
+    StoredGeneration, SubscriptionKey, TargetMail, UndoRecord,
 };
 use packhorse_engine::queues::QueueSet;
 use packhorse_engine::topology::{Record, Topology, command_in_host};
@@ -118,6 +118,7 @@ impl Reconciler<'_> {
         match event {
             ServiceEvent::Started => self.start(),
             ServiceEvent::Defined(Kind::VirtualHost, name) => self.on_host_defined(&name),
+            ServiceEvent::Defined(Kind::Pause, name) => self.on_pause_defined(&name),
             ServiceEvent::Defined(kind, name) if kind.is_routing() => {
                 self.topology.share_route(self.cx, kind, &name)
             }
@@ -168,6 +169,11 @@ impl Reconciler<'_> {
             }
             DefinitionsMail::SettingsSet(id) => self.on_settings_set(id),
             DefinitionsMail::MakeExclusive(id) => self.queues.make_exclusive(self.cx, id),
+            DefinitionsMail::SetPaused(id, paused) => {
+                let mut operator = self.queues.operator(self.cx);
+                operator.set_paused_by_catalog(id, paused);
+            }
+            DefinitionsMail::PauseSet => self.cx.catalog.release(),
 
             DefinitionsMail::Evict(eviction) => {
                 self.queues.evictor(self.cx, self.topology).evict(eviction)
@@ -246,6 +252,33 @@ impl Reconciler<'_> {
 
         self.state.hosts.update(self.cx, host);
         self.topology.share_route(self.cx, Kind::VirtualHost, host);
+    }
+
+    /// Puts a pause or its end in force, before this node acknowledges the change.
+    fn on_pause_defined(&mut self, name: &str) {
+        let Some(key) = Key::paused_by(name) else {
+            return;
+        };
+
+        // An outdated queue must not resume before its eviction, and a new one follows the catalog
+        // when it is updated.
+        if let Some(id) = find_local(self.topology, &key)
+            && self.topology.generation(id).is_some()
+            && !self.topology.is_outdated(self.cx, id)
+        {
+            self.follow_pause(id, &key);
+
+            self.cx.catalog.hold();
+            let done = TargetMail::Forward(REGISTRY, Box::new(DefinitionsMail::PauseSet.into()));
+            self.cx.outbox.send(self.cx.outbox.owner(id), done.into());
+        }
+    }
+
+    fn follow_pause(&mut self, id: QueueId, key: &Key) {
+        let pause = key.pause();
+        let is_paused = self.cx.catalog.get(pause.kind, &pause.name).is_some();
+        let mail = DefinitionsMail::SetPaused(id, is_paused);
+        self.cx.outbox.send(self.cx.outbox.owner(id), mail.into());
     }
 
     /// Makes a queue outdated and its messages private, if its virtual host was deleted. The log's
@@ -494,6 +527,8 @@ impl Reconciler<'_> {
     fn update(&mut self, queue: &QueueDefinition, key: &Key, record: Record) {
         self.topology.adopt_creator(self.cx, queue.id, &record);
         self.topology.adopt(self.cx, queue.id, key);
+        self.follow_pause(queue.id, key);
+
         let wanted = record.settings();
         let actual = self.topology.record(self.cx, queue).settings();
 

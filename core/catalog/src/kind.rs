@@ -41,6 +41,8 @@ pub enum Kind {
     Policy = 17,
     /// A global parameter of RabbitMQ's HTTP API.
     Parameter = 18,
+    /// The pause of a queue or a durable subscription on all nodes. See [`Key::pause`](crate::Key::pause).
+    Pause = 19,
 }
 
 impl Kind {
@@ -65,6 +67,7 @@ impl Kind {
             Kind::BranchStarts,
             Kind::Policy,
             Kind::Parameter,
+            Kind::Pause,
         ];
         all.into_iter().find(|kind| *kind as u8 == number)
     }
@@ -115,6 +118,7 @@ impl Kind {
             Kind::BranchStarts => "XA starts",
             Kind::Policy => "policy",
             Kind::Parameter => "global parameter",
+            Kind::Pause => "pause",
         }
     }
 }

@@ -23,6 +23,18 @@ wire_struct! {
 }
 
 impl Key {
+    /// Returns the key of the record that pauses this queue or subscription.
+    #[must_use]
+    pub fn pause(&self) -> Key {
+        Key::new(Kind::Pause, &format!("{}:{}", self.kind as u8, self.name))
+    }
+
+    /// Returns the queue or subscription that a [`Kind::Pause`] record of this name pauses.
+    pub fn paused_by(name: &str) -> Option<Key> {
+        let (kind, name) = name.split_once(':')?;
+        Some(Key::new(Kind::from_number(kind.parse().ok()?)?, name))
+    }
+
     /// Creates a key.
     pub fn new(kind: Kind, name: &str) -> Key {
         Key {

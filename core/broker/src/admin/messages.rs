@@ -3,12 +3,13 @@
 use super::scan::Purpose;
 use super::{Executor, Step, conflict, invalid, queue_missing, same_queue};
 use packhorse_access::{Right, Role};
+use packhorse_catalog::{self as catalog, Disposal};
 use packhorse_content::schedule::Schedule;
 use packhorse_engine::command::{
     Command, MessageCommand, MessageReply, NewMessage, Refusal, Removal, Reply,
 };
-use packhorse_engine::error::Error;
-use packhorse_engine::mail::{CommandStep, Payload, Principal};
+use packhorse_engine::error::{Error, ErrorKind};
+use packhorse_engine::mail::{Body, CommandStep, LanesMail, Payload, Principal};
 use packhorse_engine::queues::Move;
 use packhorse_engine::storage::Client;
 use packhorse_engine::topology::check_not_service;
@@ -43,7 +44,11 @@ impl Executor<'_> {
             return self.create_target(id, user, missing, retry);
         }
 
-        let queue = self.local_queue(&name)?.id();
+        // The registry records a pause, and need not own the queue.
+        let queue = match command {
+            MessageCommand::RecordPause(_) => self.find(&name)?,
+            _ => self.local_queue(&name)?.id(),
+        };
         match command {
             MessageCommand::Scan(scan) => self.scan(id, &name, &scan, Purpose::Scan),
             MessageCommand::Explain(sequence) => self.explain(id, &name, sequence),
@@ -77,6 +82,30 @@ impl Executor<'_> {
                     purged.flatten(),
                 ))))
             }
+            MessageCommand::Gather(gathering) => {
+                self.cx.outbox.post(Body::Lanes(LanesMail::Gather {
+                    command: id,
+                    queue,
+                    id: gathering,
+                }));
+                Ok(None)
+            }
+            MessageCommand::EndGathering(gathering) => {
+                let mail = LanesMail::EndGathering(queue, gathering);
+                self.cx.outbox.post(Body::Lanes(mail));
+                self.finish(id, 0, None)
+            }
+            MessageCommand::RecordPause(paused) => self.record_pause(id, user, name, queue, paused),
+            MessageCommand::Pause(false)
+                if self.is_shared(queue)
+                    && self.queues.operator(self.cx).is_paused_by_catalog(queue) =>
+            {
+                let detail = format!(
+                    "{} is paused on all nodes; resume it without --node",
+                    self.describe(queue)
+                );
+                Err(conflict("queue-paused", detail))
+            }
             MessageCommand::Pause(paused) => {
                 self.queues.operator(self.cx).set_paused(queue, paused);
                 self.cx.outbox.info(format!(
@@ -87,6 +116,48 @@ impl Executor<'_> {
                 self.finish(id, 0, None)
             }
         }
+    }
+
+    /// Registry only: pauses or resumes a queue through the cluster's log.
+    fn record_pause(
+        &mut self,
+        id: u64,
+        user: &Principal,
+        name: String,
+        queue: QueueId,
+        paused: bool,
+    ) -> Step {
+        let recorded = |is_recorded| Reply::Messages(MessageReply::PauseRecorded(is_recorded));
+        let key = match self.topology.key_of(queue) {
+            Some(key)
+                if self.is_shared(queue) && !self.topology.exchanges().is_exclusive(&key.name) =>
+            {
+                key
+            }
+            _ => return Ok(Some(recorded(false))),
+        };
+        let Some(generation) = self.topology.generation(queue) else {
+            let text = format!(
+                "the cluster has not registered {} yet; try again later",
+                self.describe(queue)
+            );
+            return Err(Error::new(ErrorKind::NotJoined, text).into());
+        };
+
+        let pause = key.pause();
+        let change = catalog::Command::new().if_generation(key.kind, &key.name, generation);
+        let change = if paused {
+            change.put(pause.kind, &pause.name, Vec::new())
+        } else {
+            change.delete(pause.kind, &pause.name, Disposal::Discard)
+        };
+
+        let command = Command::Messages {
+            queue: name,
+            command: MessageCommand::RecordPause(paused),
+        };
+        let then = move |_| CommandStep::Reply(recorded(true));
+        self.propose_for(id, user, command, change, then)
     }
 
     /// Removes entries from a queue. If they must be paged in first, or the queue must write before
@@ -150,7 +221,12 @@ impl Executor<'_> {
                 need(Right::Manage).or(need(Right::Browse))
             }
             MessageCommand::Scan(_) | MessageCommand::Explain(_) => need(Right::Browse),
+            // A gathering precedes a change or an export.
+            MessageCommand::Gather(_) | MessageCommand::EndGathering(_) => {
+                need(Right::Manage).or(need(Right::Browse))
+            }
             MessageCommand::Pause(_)
+            | MessageCommand::RecordPause(_)
             | MessageCommand::PurgeProgress { .. }
             | MessageCommand::Remove {
                 removal: Removal::Delete,

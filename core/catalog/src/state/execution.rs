@@ -226,6 +226,10 @@ impl Execution<'_> {
     fn add_dependents(&mut self, key: &Key, old: Option<&Record>, pending: &mut Vec<Key>) {
         let records = &self.state.records;
         let name = key.name.as_str();
+        if key.kind.has_messages() {
+            pending.push(key.pause());
+        }
+
         match key.kind {
             Kind::Queue => {
                 pending.push(Key::new(Kind::DeclaredQueue, name));

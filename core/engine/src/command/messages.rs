@@ -4,7 +4,7 @@
 use super::{ClientId, QueueReport, Refusal};
 use bytes::Bytes;
 use packhorse_content::{NewMessage, StoredMessage};
-use packhorse_model::{DeadLetter, Head, Overlay, QueueId, Sequence, TxnId};
+use packhorse_model::{BrokerId, DeadLetter, Head, Overlay, QueueId, Sequence, TxnId};
 use packhorse_queue::Pace;
 use packhorse_queue::entry::State;
 use packhorse_selector::Selector;
@@ -32,8 +32,18 @@ pub enum MessageCommand {
     /// Appends messages without duplicate detection, and creates the queue if an attach would.
     /// Answered by [`MessageReply::Done`] when durable.
     Insert(Vec<NewMessage>),
-    /// Pauses (`true`) or resumes delivery. Answered by [`MessageReply::Done`] when durable.
+    /// Pauses (`true`) or resumes delivery on this node. Answered by [`MessageReply::Done`] when
+    /// durable.
     Pause(bool),
+    /// Records in the cluster's catalog whether the queue is paused on all nodes. Answered by
+    /// [`MessageReply::PauseRecorded`].
+    RecordPause(bool),
+    /// Finds out where the queue's messages are. The queue's home first *gathers* them: it takes
+    /// back what it has lent and no consumer holds, and lends nothing until the gathering with this
+    /// id ends or its lease runs out. Answered by [`MessageReply::Placement`].
+    Gather(u64),
+    /// Ends the gathering with this id. Answered by [`MessageReply::Done`].
+    EndGathering(u64),
     /// Asks how far a purge is. Answered by [`MessageReply::Purging`].
     PurgeProgress {
         /// The id of the command that began the purge.
@@ -41,6 +51,25 @@ pub enum MessageCommand {
         /// Ends the purge early. Its command is still answered.
         stop: bool,
     },
+}
+
+packhorse_lane::wire_enum! {
+    /// Where the messages of a queue are, as one node of a cluster sees it.
+    #[derive(Copy)]
+    pub enum Placement {
+        /// Any node can have messages, so a command needs all nodes.
+        0 => Spread,
+        /// The queue is unused, temporary or exclusive. A command needs no particular node.
+        1 => Homeless,
+        /// The catalog names this home, which is another node or does not serve the queue yet. A
+        /// leased home is empty.
+        2 => Named { home: BrokerId, is_leased: bool },
+        /// This node is the home, and has all confirmed messages that no consumer holds.
+        3 => Gathered,
+        /// This node is the home, and has failed to gather the queue. It lacks the messages that it
+        /// has lent to `borrower`, or else has run out of time.
+        4 => Incomplete { borrower: Option<BrokerId> },
+    }
 }
 
 /// What a purge or a deletion must leave. The default has no limits.
@@ -118,6 +147,16 @@ pub enum MessageReply {
     Diagnosis(Box<Diagnosis>),
     /// The messages that a purge has removed so far, or `None` if it is not running.
     Purging(Option<u64>),
+    /// Whether the catalog records pauses of this queue. It does not outside a cluster, or for a
+    /// temporary or exclusive queue.
+    PauseRecorded(bool),
+    /// Where the queue's messages are.
+    Placement {
+        /// The result.
+        placement: Placement,
+        /// The name of the node that `placement` refers to.
+        node: Option<String>,
+    },
     /// The change is durable.
     Done {
         /// Messages that were removed or inserted.

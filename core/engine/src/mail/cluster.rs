@@ -129,7 +129,7 @@ impl Service {
             Kind::Home => Service::Homes,
             Kind::Undo => Service::Replay,
             Kind::BranchStarts => Service::Transactions,
-            Kind::Queue | Kind::Topic | Kind::Subscription => Service::Definitions,
+            Kind::Queue | Kind::Topic | Kind::Subscription | Kind::Pause => Service::Definitions,
             Kind::Forward
             | Kind::Exchange
             | Kind::Binding

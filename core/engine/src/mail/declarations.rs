@@ -1,6 +1,7 @@
 //! The exchanges, bindings and queues of AMQP 0-9-1, and the requests that change them.
 
 use super::CloseReason;
+use crate::command::Placement;
 use packhorse_catalog::{ConsumerState, DeclaredQueue, Exchange, ExchangeBinding};
 use packhorse_lane::wire_struct;
 use packhorse_model::{PolicyPatch, QueueName};
@@ -144,6 +145,8 @@ wire_struct! {
         pub clock_ms: u64,
         /// Since the queue's last use, a node has had an outage or has ended a consumer.
         pub is_interrupted: bool,
+        /// In one node's count of a whole queue, where that node sees the messages.
+        pub placement: Option<Placement>,
     }
 }
 

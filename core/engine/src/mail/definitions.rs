@@ -27,6 +27,10 @@ pub enum DefinitionsMail {
     SettingsSet(QueueId),
     /// To the queue's shard: another node has declared the queue as exclusive.
     MakeExclusive(QueueId),
+    /// To the queue's shard: whether the catalog pauses the queue.
+    SetPaused(QueueId, bool),
+    /// A change of a pause in the catalog is in force on the queue's shard.
+    PauseSet,
     /// To the queue's shard. Answered by `Settled` or `Kept`.
     Evict(Eviction),
     /// An eviction has ended the queue. `Settled` follows.

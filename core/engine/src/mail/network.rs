@@ -287,6 +287,15 @@ pub enum LanesMail {
     Abandon(Box<Abandonment>),
     /// Runs a step of a hold on each shard in turn. The last one replies.
     Hold(Box<HoldRound>),
+    /// To the queue's shard, which replies to `command`. See
+    /// [`MessageCommand::Gather`](crate::command::MessageCommand::Gather).
+    Gather {
+        command: u64,
+        queue: QueueId,
+        id: u64,
+    },
+    /// To the queue's shard: ends the gathering with this id.
+    EndGathering(QueueId, u64),
 }
 
 /// A command about a hold, on its way through the shards.

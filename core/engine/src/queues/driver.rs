@@ -18,7 +18,7 @@ use crate::io::Level;
 use crate::mail::CommandStep;
 use crate::per_slot::PerSlot;
 use crate::publish::Rounds;
-use packhorse_model::{EntryKey, QueueId, Seed};
+use packhorse_model::{EntryKey, QueueId, Seed, SortedSet};
 use packhorse_queue::{Answer, Contents, Effect, Input, Queue, Turn};
 
 /// A closure that works on a queue, and may write to the turn's batch and produce effects.
@@ -36,6 +36,8 @@ pub(super) struct Driver {
     pub(super) staged: Staged,
     pub(super) id_holders: IdHolders,
     pub(super) seals: Seals,
+    /// The queues that are paused because the cluster's catalog says so.
+    pub(super) paused_by_catalog: SortedSet<QueueId>,
     /// The state of the queues that fan out, such as topics. It is here because a topic must record
     /// who published a transaction's messages when it hands them over for the commit.
     pub(super) sources: PerSlot<Source>,

@@ -14,6 +14,10 @@ use packhorse_model::{Content, EntryKey, Head, Overlay, QueueId, Resident, Seque
 use packhorse_queue::{Enqueue, Input, Limit, Remover};
 use packhorse_store::{Meta, MetaKind, Op};
 
+/// The stored values of a pause.
+const PAUSED_HERE: u8 = 1;
+const PAUSED_BY_CATALOG: u8 = 2;
+
 pub struct Operator<'a> {
     pub(super) driver: &'a mut Driver,
     pub(super) cx: &'a mut Context,
@@ -28,12 +32,36 @@ impl Operator<'_> {
             return;
         }
 
+        self.driver.paused_by_catalog.remove(&id);
         self.driver
             .change(self.cx, id, |queue, _, _| queue.set_paused(paused));
         if !id.is_transient() {
+            self.cx.storage.set_meta(
+                MetaKind::Paused,
+                id.encode(),
+                paused.then(|| vec![PAUSED_HERE]),
+            );
+        }
+    }
+
+    pub fn is_paused_by_catalog(&self, id: QueueId) -> bool {
+        self.driver.paused_by_catalog.contains(&id)
+    }
+
+    /// Follows the cluster's catalog. Its pause replaces one of this node alone, and the absence of
+    /// its pause leaves such a one in force.
+    pub fn set_paused_by_catalog(&mut self, id: QueueId, paused: bool) {
+        if self.is_paused_by_catalog(id) == paused || self.driver.slots.get(id).is_none() {
+            return;
+        }
+
+        self.set_paused(id, paused);
+        if paused {
+            self.driver.paused_by_catalog.insert(id);
+            let value = Some(vec![PAUSED_BY_CATALOG]);
             self.cx
                 .storage
-                .set_meta(MetaKind::Paused, id.encode(), paused.then(|| vec![1]));
+                .set_meta(MetaKind::Paused, id.encode(), value);
         }
     }
 
@@ -42,6 +70,10 @@ impl Operator<'_> {
             && let Some(slot) = self.driver.slots.find(QueueId(u64::from_be_bytes(key)))
         {
             self.driver.slots[slot].set_paused(true);
+            if meta.value.as_deref() == Some(&[PAUSED_BY_CATALOG][..]) {
+                let id = self.driver.slots[slot].id();
+                self.driver.paused_by_catalog.insert(id);
+            }
         }
     }
 

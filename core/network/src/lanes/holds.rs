@@ -9,7 +9,10 @@
 //! A held lane also begins no epoch, unless it has moving messages to resolve. A target that is
 //! restored with an epoch that its source does not remember would refuse the lane.
 
+mod gatherings;
+
 use super::{Env, Host, Lanes, next_shard};
+use gatherings::Gatherings;
 use packhorse_engine::command::{HoldRequest, HoldStep, NetworkReply, Refusal, Reply, conflict};
 use packhorse_engine::mail::{Body, CommandStep, HoldRound, LanesMail, REGISTRY};
 use packhorse_model::QueueName;
@@ -40,15 +43,19 @@ struct Hold {
     until_ms: u64,
 }
 
-/// The holds that have not lapsed on this shard, in the order of their latest renewal.
+/// What commands ask of this shard's lanes.
 #[derive(Debug, Default)]
-pub(super) struct Holds(Vec<Hold>);
+pub(super) struct Holds {
+    /// The holds that have not lapsed, in the order of their latest renewal.
+    active: Vec<Hold>,
+    gatherings: Gatherings,
+}
 
 impl Holds {
     fn apply(&mut self, request: &HoldRequest, scope: &Scope, now_ms: u64) -> Result<(), Refusal> {
         let is_requested = |hold: &Hold| hold.id == request.id && hold.scope == *scope;
-        if let Some(at) = self.0.iter().position(is_requested) {
-            self.0.remove(at);
+        if let Some(at) = self.active.iter().position(is_requested) {
+            self.active.remove(at);
         } else if request.step != HoldStep::Begin {
             let detail = "the hold on its messages has lapsed, so some may have changed nodes";
             return Err(conflict("hold-lapsed", detail.into()));
@@ -56,7 +63,7 @@ impl Holds {
 
         if request.step != HoldStep::End {
             self.reserve(now_ms)?;
-            self.0.push(Hold {
+            self.active.push(Hold {
                 id: request.id,
                 scope: scope.clone(),
                 until_ms: now_ms + u64::from(request.lease_ms),
@@ -67,17 +74,17 @@ impl Holds {
 
     /// Ensures capacity for one more hold, if necessary by dropping one whose lease has ended.
     fn reserve(&mut self, now_ms: u64) -> Result<(), Refusal> {
-        if self.0.len() < MAX_HOLDS {
+        if self.active.len() < MAX_HOLDS {
             return Ok(());
         }
 
-        let Some(at) = self.0.iter().position(|hold| hold.until_ms <= now_ms) else {
+        let Some(at) = self.active.iter().position(|hold| hold.until_ms <= now_ms) else {
             let detail = format!(
                 "{MAX_HOLDS} backups or exports are running, which is the limit; try later"
             );
             return Err(conflict("hold-limit", detail));
         };
-        self.0.remove(at);
+        self.active.remove(at);
         Ok(())
     }
 }
@@ -85,7 +92,7 @@ impl Holds {
 impl Env<'_> {
     /// Returns whether a lease covers the queue. If so, the queue is visited when that ends.
     pub(super) fn is_held(&mut self) -> bool {
-        let holds = self.shared.holds.0.iter();
+        let holds = self.shared.holds.active.iter();
         let until_ms = holds
             .filter(|hold| self.queue().is_some_and(|queue| hold.scope.covers(queue)))
             .map(|hold| hold.until_ms)
@@ -93,14 +100,9 @@ impl Env<'_> {
         until_ms.is_some_and(|until_ms| !self.has_reached(until_ms))
     }
 
-    /// Returns whether a command wants the queue's messages gathered at its home.
-    pub(super) fn is_gathering(&mut self) -> bool {
-        false
-    }
-
     /// Drops the queue's holds, because it has done what they were meant to prevent.
     pub(super) fn lapse_holds(&mut self) {
-        let holds = &mut self.shared.holds.0;
+        let holds = &mut self.shared.holds.active;
         if !holds.is_empty()
             && let Some(queue) = self.queues.get(self.id)
         {
@@ -159,18 +161,10 @@ impl Lanes {
         Ok(moving)
     }
 
-    /// Answers the commands that wait for a queue to be gathered, after its visit.
-    pub(super) fn on_gathered(
-        &mut self,
-        _cx: &mut packhorse_engine::context::Context,
-        _id: packhorse_model::QueueId,
-    ) {
-    }
-
     /// Lets all holds lapse, so that a node that stops can hand its messages over.
     pub(super) fn drop_holds(&mut self) {
-        if !self.shared.holds.0.is_empty() {
-            self.shared.holds.0.clear();
+        if !self.shared.holds.active.is_empty() {
+            self.shared.holds.active.clear();
             self.revisit_all();
         }
     }

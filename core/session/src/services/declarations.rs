@@ -29,13 +29,13 @@ use broadcast::Call;
 use consumers::Admissions;
 use exchanges::change_exchange;
 use owners::Owners;
-use packhorse_catalog::{ConsumerState, Holder, Kind, Lease, Mode};
-use packhorse_engine::command::{Command, RefusalKind, Reply, RoutingReply};
+use packhorse_catalog::{ConsumerState, Holder, Kind, Lease, Mode, stable_hash};
+use packhorse_engine::command::{Command, MessageReply, RefusalKind, Reply, RoutingReply};
 use packhorse_engine::error::{Error, ErrorKind};
 use packhorse_engine::mail::{
-    AgentMail, Answer, Body, Caller, CommandStep, Declaration, ExchangeChange, LetterProbe,
-    LinkRef, LinksMail, Principal, QueueAction, QueueCounts, REGISTRY, RemovalIntent, ReplayMail,
-    Requester, Service, ServiceEvent,
+    AgentMail, Answer, Body, Caller, CommandStep, Declaration, ExchangeChange, LanesMail,
+    LetterProbe, LinkRef, LinksMail, Principal, QueueAction, QueueCounts, REGISTRY, RemovalIntent,
+    ReplayMail, Requester, Service, ServiceEvent,
 };
 use packhorse_engine::storage::Due;
 use packhorse_engine::topology::ExchangeEditor;
@@ -59,6 +59,14 @@ const RETRY_MS: u64 = 1_000;
 /// Maximum queues whose `x-expires` is examined in one turn.
 const EXPIRIES_PER_TURN: usize = 256;
 
+/// A node's count of a whole queue, which waits for the queue's gathering.
+struct PendingCount {
+    caller: Caller,
+    queue: QueueId,
+    counts: QueueCounts,
+    precedes_purge: bool,
+}
+
 #[derive(Default)]
 pub(super) struct Declarations {
     leases: Leases,
@@ -69,7 +77,8 @@ pub(super) struct Declarations {
     /// The ids of the tasks for each queue name, in order. Only the first of each name is running.
     order: SortedSet<(QueueName, u64)>,
     /// The purges and deletions that nodes have asked of this one.
-    changes: SortedMap<u64, Caller>,
+    changes: SortedMap<u64, (Caller, QueueId)>,
+    pending_counts: SortedMap<u64, PendingCount>,
     owners: Owners,
     admissions: Admissions,
     quorum_warnings: QuorumWarnings,
@@ -109,6 +118,21 @@ fn is_clustered(broker: &Broker<'_>) -> bool {
     broker.cx.mode() != Mode::Single
 }
 
+/// Returns the id of a caller's gathering. A node runs one task at a time for each queue.
+fn gathering_of(caller: Caller) -> u64 {
+    stable_hash(&caller.node.0)
+}
+
+fn send_to_queue(broker: &mut Broker<'_>, queue: QueueId, mail: Body) {
+    let owner = broker.cx.outbox.owner(queue);
+    broker.cx.outbox.send(owner, mail);
+}
+
+fn end_gathering(broker: &mut Broker<'_>, caller: Caller, queue: QueueId) {
+    let mail = LanesMail::EndGathering(queue, gathering_of(caller));
+    send_to_queue(broker, queue, Body::Lanes(mail));
+}
+
 /// Returns the mail with a request's result.
 fn answer(to: Requester, result: Result<QueueCounts, Error>) -> Due {
     let (shard, mail) = match to {
@@ -137,6 +161,7 @@ impl Declarations {
     pub(super) fn len(&self) -> usize {
         self.tasks.len()
             + self.changes.len()
+            + self.pending_counts.len()
             + self.connections.len()
             + self.removals.len()
             + self.owners.len()
@@ -554,6 +579,19 @@ impl Declarations {
             return self.advance(broker, id, step);
         }
 
+        if let Some(mut pending) = self.pending_counts.remove(&id) {
+            if let Reply::Messages(MessageReply::Placement { placement, .. }) = reply {
+                pending.counts.placement = Some(placement);
+            }
+
+            let count = AgentMail::Count(pending.caller, pending.queue, pending.counts);
+            send_to_queue(broker, pending.queue, count.into());
+            if !pending.precedes_purge {
+                end_gathering(broker, pending.caller, pending.queue);
+            }
+            return;
+        }
+
         let response = match reply {
             Reply::Purged { messages } => QueueCounts {
                 messages,
@@ -563,7 +601,8 @@ impl Declarations {
             Reply::Refused(refusal) if refusal.kind != RefusalKind::NotFound => Vec::new(),
             _ => QueueCounts::default().encode(),
         };
-        if let Some(caller) = self.changes.remove(&id) {
+        if let Some((caller, queue)) = self.changes.remove(&id) {
+            end_gathering(broker, caller, queue);
             broker.cx.respond(caller, response);
         }
     }
@@ -619,10 +658,21 @@ impl Declarations {
                 counts.consumers = expects_consumer.into();
 
                 let mail = AgentMail::Count(caller, queue, counts);
-                return broker
-                    .cx
-                    .outbox
-                    .send(broker.cx.outbox.owner(queue), mail.into());
+                return send_to_queue(broker, queue, mail.into());
+            }
+            Call::CountWhole { precedes_purge } => {
+                let command = self.next_id();
+                let pending = PendingCount {
+                    caller,
+                    queue,
+                    counts,
+                    precedes_purge,
+                };
+                self.pending_counts.insert(command, pending);
+
+                let id = gathering_of(caller);
+                let mail = LanesMail::Gather { command, queue, id };
+                return send_to_queue(broker, queue, Body::Lanes(mail));
             }
             Call::FindOwner => {
                 let owner = owners::local_owner(broker, name.as_str());
@@ -647,7 +697,7 @@ impl Declarations {
         };
 
         let id = self.next_id();
-        self.changes.insert(id, caller);
+        self.changes.insert(id, (caller, queue));
 
         let mut intent = RemovalIntent::get_trailing(&broker.cx.access, payload);
         if let Call::PurgeCounted { next_sequence, .. } = call {

@@ -226,7 +226,7 @@ fn a_stopped_node_prevents_a_conditional_deletion_only_of_the_queues_that_it_has
         isolate(mesh, C);
 
         assert_eq!(refusal(mesh, A, delete_if_empty()), "queue-in-use");
-        assert_eq!(run(mesh, B, "delete q +if-empty"), "406");
+        assert_eq!(run(mesh, B, "delete q +if-empty"), "320");
         assert_eq!(run(mesh, B, "delete empty +if-empty; count empty"), "404");
         assert_eq!(
             run(
@@ -339,15 +339,19 @@ fn a_provisional_queue_does_not_pass_to_the_successor_of_its_virtual_host() {
 
 #[test]
 #[ignore = "needs an optimized build"]
-fn deleting_an_unused_queue_makes_dead_letters_on_a_node_that_could_not_be_asked() {
+fn deleting_a_queue_makes_dead_letters_on_a_node_that_could_not_be_asked() {
     clusters(|mesh| {
-        mesh.execute(A, declaration("dead", "max_messages=2 full=reject"));
-        mesh.execute(A, declaration("q", "dead_letter=dead"));
+        mesh.execute(
+            A,
+            declaration("dead", "max_messages=2 full=reject home=none"),
+        );
+        mesh.execute(A, declaration("q", "dead_letter=dead home=none"));
         mesh[C].fill("q", 0..5);
         mesh[B].fill("q", [5]);
         isolate(mesh, C);
         mesh.pass(5_000);
-        assert_eq!(run(mesh, A, "delete q +if-unused"), "");
+        assert_eq!(run(mesh, A, "delete q +if-unused"), "320");
+        assert_eq!(run(mesh, A, "delete q"), "");
         heal(mesh);
 
         // The letters that do not fit keep neither the name nor the node from being used.

@@ -6,6 +6,7 @@ mod exclusive;
 mod exclusive_consumers;
 mod late;
 mod limits;
+mod missing_nodes;
 mod outages;
 mod outdated_policies;
 mod parameters;

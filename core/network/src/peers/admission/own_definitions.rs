@@ -13,6 +13,7 @@ pub(super) fn collect(cx: &Context) -> SortedMap<Key, Bytes> {
         let is_definition = match kind {
             Kind::Node
             | Kind::Home
+            | Kind::Pause
             | Kind::ClientId
             | Kind::BranchStarts
             | Kind::SoleConsumer

@@ -4,6 +4,8 @@ use super::find;
 use super::request::Request;
 use crate::links::Broker;
 use bytes::Bytes;
+use packhorse_catalog::Kind;
+use packhorse_engine::command::Placement;
 use packhorse_engine::coordinator::{Coordinator, Decision, NodeResult, Operation, Scope};
 use packhorse_engine::gather::{self, Gather, Nodes};
 use packhorse_engine::mail::{CallError, QueueAction, QueueCounts, RemovalIntent, Service};
@@ -35,6 +37,9 @@ packhorse_lane::wire_enum! {
         /// Purges the messages that the node had when it answered a count. It is refused from
         /// `deadline_ms` on, which is a time of that node's clock.
         7 => PurgeCounted { next_sequence: u64, deadline_ms: u64 },
+        /// As `Count`, after the queue's home has gathered it. If a purge follows, the gathering
+        /// lasts until its end.
+        8 => CountWhole { precedes_purge: bool },
     }
 }
 
@@ -54,8 +59,6 @@ struct QueueCall {
     call: Call,
     generation: Option<u64>,
     intent: RemovalIntent,
-    /// The call is a purge, or the count before one.
-    is_for_purge: bool,
 }
 
 #[derive(Debug)]
@@ -71,9 +74,13 @@ impl gather::Call for QueueCall {
 
     fn timeout_ms(&self) -> u64 {
         match self.call {
-            // A node that is only slow must not be left out of a purge.
-            Call::Count if self.is_for_purge => CHANGE_TIMEOUT_MS,
-            Call::Count | Call::CountUsers | Call::CountRivals => COUNT_TIMEOUT_MS,
+            // A node that is only slow must not make a purge fail.
+            Call::CountWhole {
+                precedes_purge: true,
+            } => CHANGE_TIMEOUT_MS,
+            Call::Count | Call::CountWhole { .. } | Call::CountUsers | Call::CountRivals => {
+                COUNT_TIMEOUT_MS
+            }
             Call::FindOwner => OWNER_TIMEOUT_MS,
             Call::Purge | Call::PurgeCounted { .. } | Call::Delete { .. } => CHANGE_TIMEOUT_MS,
         }
@@ -93,8 +100,8 @@ impl gather::Call for QueueCall {
     }
 }
 
-/// Returns what a task's call amounts to, and which nodes it needs. AMQP 0-9-1 cannot report a
-/// partial result, so only a deletion depends on a silent node.
+/// Returns what a task's call amounts to, and which nodes it needs. For a count of the whole queue,
+/// [`Broadcast::missing_node`] says that instead.
 fn operation_of(call: Call, action: &QueueAction) -> (Operation, Scope<BrokerId>) {
     match action {
         _ if call.is_change() => (Operation::Change, Scope::Reachable),
@@ -116,6 +123,8 @@ pub(super) struct Broadcast {
     sent_ms: u64,
     /// From this time on, no other node begins the purge that it was sent.
     pub(super) purge_ends_ms: Option<u64>,
+    /// The latest count went only to this node and to the home in its catalog.
+    is_for_home: bool,
 }
 
 impl Default for Broadcast {
@@ -128,6 +137,7 @@ impl Default for Broadcast {
             counted_generation: None,
             sent_ms: 0,
             purge_ends_ms: None,
+            is_for_home: false,
         }
     }
 }
@@ -138,7 +148,94 @@ impl Broadcast {
         self.call.is_change() && self.coordinator.decide() != Decision::Proceed
     }
 
-    /// Sends a call to every node, including this one. The responses add to the earlier counts.
+    fn placements(&self) -> impl Iterator<Item = (BrokerId, Placement)> {
+        let parts = self.coordinator.parts();
+        parts.filter_map(|(node, counts)| Some((*node, counts.placement?)))
+    }
+
+    /// Returns the node that has gathered the queue, with its counts.
+    fn home(&self) -> Option<(BrokerId, QueueCounts)> {
+        let mut parts = self.coordinator.parts();
+        let (node, counts) =
+            parts.find(|(_, counts)| counts.placement == Some(Placement::Gathered))?;
+        Some((*node, *counts))
+    }
+
+    fn has_answered(&self, node: BrokerId) -> bool {
+        self.coordinator.parts().any(|(known, _)| *known == node)
+    }
+
+    /// Returns the queue's home, if it may have messages and has not answered.
+    pub(super) fn missing_home(&self) -> Option<BrokerId> {
+        if self.home().is_some() {
+            return None;
+        }
+
+        self.placements()
+            .find_map(|(_, placement)| match placement {
+                Placement::Named {
+                    home,
+                    is_leased: false,
+                } if !self.has_answered(home) => Some(home),
+                _ => None,
+            })
+    }
+
+    /// Returns a node without which the count of the whole queue is incomplete.
+    pub(super) fn missing_node(&self) -> Option<BrokerId> {
+        if self.home().is_some() {
+            return None;
+        }
+
+        let mut needs_all = false;
+        for (node, placement) in self.placements() {
+            match placement {
+                Placement::Incomplete { borrower } => return Some(borrower.unwrap_or(node)),
+                Placement::Spread => needs_all = true,
+                // The home is changing nodes, so its messages can be anywhere.
+                Placement::Named { home, .. } => needs_all |= self.has_answered(home),
+                Placement::Homeless | Placement::Gathered => {}
+            }
+        }
+
+        match self.missing_home() {
+            None if needs_all => self.coordinator.silent().next().copied(),
+            home => home,
+        }
+    }
+
+    /// Returns whether the count must be repeated on all nodes, because the home was not found.
+    pub(super) fn must_widen(&self) -> bool {
+        self.is_for_home && self.home().is_none()
+    }
+
+    /// Returns the nodes to ask. A removal begins with the home, so that it waits for no other node.
+    fn choose_nodes(
+        &mut self,
+        broker: &Broker<'_>,
+        request: &Request,
+        call: Call,
+    ) -> Vec<BrokerId> {
+        let is_removal = matches!(
+            request.action,
+            QueueAction::Purge | QueueAction::Delete { .. }
+        );
+        let is_first = !std::mem::take(&mut self.is_for_home);
+
+        let mut nodes = Nodes::All.list(broker.cx);
+        if is_removal
+            && is_first
+            && matches!(call, Call::CountWhole { .. })
+            && let Some(value) = broker.cx.catalog.value(Kind::Home, request.name.as_str())
+            && let Ok(home) = BrokerId::decode(value)
+        {
+            self.is_for_home = true;
+            nodes.retain(|node| *node == home || *node == broker.cx.storage.broker_id());
+        }
+        nodes
+    }
+
+    /// Sends a call to the nodes, including this one. The responses add to the earlier counts.
     pub(super) fn begin(
         &mut self,
         broker: &mut Broker<'_>,
@@ -152,37 +249,39 @@ impl Broadcast {
             call,
             generation: queue.and_then(|queue| broker.topology.generation(queue)),
             intent: request.intent.clone(),
-            is_for_purge: matches!(request.action, QueueAction::Purge),
         };
         if call == Call::Purge {
             return self.begin_purge(broker, id, queue_call);
         }
 
-        if call == Call::Count {
+        if matches!(call, Call::CountWhole { .. }) {
+            self.counts = QueueCounts::default();
             self.counted_generation = queue_call.generation;
         }
 
         let (operation, scope) = operation_of(call, &request.action);
         self.call = call;
         self.sent_ms = broker.mono_ms();
-        self.coordinator = Coordinator::new(operation, scope, Nodes::All.list(broker.cx));
 
-        let nodes = self.coordinator.nodes();
+        let nodes = self.choose_nodes(broker, request, call);
+        self.coordinator = Coordinator::new(operation, scope, nodes.clone());
         self.calls = Gather::begin(broker.cx, id, Nodes::Only(&nodes), &queue_call);
     }
 
-    /// Purges this node, and on each other one the messages that it has just counted.
+    /// Purges the queue's home, or else all nodes. Another node purges only what it has counted.
     ///
-    /// The client gets its answer without a node that falls silent, and the call can reach that node
+    /// The client gets an error for a node that falls silent, and the call can reach that node
     /// later. It must not remove what was sent or returned there meanwhile, so it has a deadline.
     fn begin_purge(&mut self, broker: &mut Broker<'_>, id: u64, mut queue_call: QueueCall) {
         let own = broker.cx.storage.broker_id();
         queue_call.generation = self.counted_generation.take().or(queue_call.generation);
 
+        let home = self.home().map(|(node, _)| node);
         self.calls = Gather::default();
         for (&node, counts) in self.coordinator.parts() {
             let next_sequence = counts.next_sequence.unwrap_or(0);
-            if node == own || next_sequence == 0 {
+            let is_purged = home.map_or(next_sequence > 0, |home| home == node);
+            if node == own || !is_purged {
                 continue;
             }
 
@@ -197,13 +296,15 @@ impl Broadcast {
             };
             self.calls.ask(broker.cx, id, node, &queue_call);
         }
-        queue_call.call = Call::Purge;
-        self.calls.ask(broker.cx, id, own, &queue_call);
+        if home.is_none_or(|home| home == own) {
+            queue_call.call = Call::Purge;
+            self.calls.ask(broker.cx, id, own, &queue_call);
+        }
 
         let nodes = Vec::from_iter(self.calls.awaited().iter().copied());
         self.call = Call::Purge;
         self.counts = QueueCounts::default();
-        self.coordinator = Coordinator::new(Operation::Change, Scope::Reachable, nodes);
+        self.coordinator = Coordinator::new(Operation::Change, Scope::All, nodes);
     }
 
     /// Takes in a node's response. Returns whether it was the last.
@@ -230,6 +331,11 @@ impl Broadcast {
                 QueueAnswer::Refused => NodeResult::Silent,
             };
             self.coordinator.record(node, result);
+        }
+
+        // What other nodes have ready is unconfirmed, and waits for the home.
+        if let Some((_, counts)) = self.home() {
+            self.counts.messages = counts.messages;
         }
         true
     }

@@ -3,7 +3,7 @@
 use super::broadcast::{Broadcast, Call};
 use super::owners::local_owner;
 use super::request::Request;
-use super::step::{Purpose, Step, Wait, call, propose};
+use super::step::{Purpose, Step, Wait, call, count_whole, propose};
 use super::{editor, find, is_clustered, is_shared_auto_delete, records, waits};
 use crate::links::Broker;
 use crate::services::leases::Leases;
@@ -41,15 +41,24 @@ impl QueueRemoval {
             check_current(broker.cx)?;
         }
 
+        let is_alone = broker.cx.members.others.is_empty();
         let QueueAction::Delete {
             if_unused,
             if_empty,
         } = request.action
         else {
             // The count fixes which messages the other nodes purge.
-            let is_alone = broker.cx.members.others.is_empty();
-            return Ok(call(if is_alone { Call::Purge } else { Call::Count }));
+            return Ok(call(if is_alone {
+                Call::Purge
+            } else {
+                Call::CountWhole {
+                    precedes_purge: true,
+                }
+            }));
         };
+        if !is_alone && !is_own && (if_unused || if_empty) {
+            return Ok(count_whole(broker));
+        }
         // An own queue has its consumers here, but its messages can be on any node.
         if is_clustered(broker) && (!is_own || if_empty) {
             return Ok(Step::Wait(Wait::Deletion {

@@ -1,6 +1,7 @@
 //! What a task can do next.
 
 use super::broadcast::Call;
+use crate::links::Broker;
 use packhorse_catalog::Command;
 use packhorse_model::{QueueId, ShardId};
 
@@ -56,6 +57,16 @@ pub(super) enum Purpose {
 
 pub(super) fn call(call: Call) -> Step {
     Step::Wait(Wait::Call(call))
+}
+
+/// Returns the step that counts the whole queue, for a client that relies on the result.
+pub(super) fn count_whole(broker: &Broker<'_>) -> Step {
+    if broker.cx.members.others.is_empty() {
+        return call(Call::Count);
+    }
+    call(Call::CountWhole {
+        precedes_purge: false,
+    })
 }
 
 pub(super) fn propose(purpose: Purpose, command: Command) -> Step {

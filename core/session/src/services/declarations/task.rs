@@ -242,8 +242,8 @@ impl Task {
                 .request
                 .check_not_exclusive(broker)
                 .map(|()| Step::Begin),
+            Call::CountWhole { .. } => self.on_counted_whole(broker, leases),
             Call::Count | Call::CountUsers | Call::CountRivals => match self.request.action {
-                QueueAction::Purge => Ok(call(Call::Purge)),
                 QueueAction::Record(state) => self.record_counted(broker, state),
                 QueueAction::Delete { .. } | QueueAction::Collect | QueueAction::Expire => self
                     .removal
@@ -260,6 +260,52 @@ impl Task {
                 }
             },
         }
+    }
+
+    /// Returns the step after a count of the whole queue, unless the request needs a missing node.
+    fn on_counted_whole(
+        &mut self,
+        broker: &mut Broker<'_>,
+        leases: &mut Leases,
+    ) -> Result<Step, Error> {
+        // An application that starts must be able to declare a queue that it can use.
+        let missing_node = match self.request.action {
+            QueueAction::Declare(..) => self.broadcast.missing_home(),
+            _ => self.broadcast.missing_node(),
+        };
+        if let Some(node) = missing_node {
+            let cx = &broker.cx;
+            let name = cx
+                .members
+                .others
+                .get(&node)
+                .map_or(&cx.config.broker_name, |member| &member.name);
+            let why =
+                format!("may have messages on node {name}, which does not answer; try again later");
+            return Err(self.request.error(ErrorKind::NotJoined, &why));
+        }
+        if self.broadcast.must_widen() {
+            return Ok(call(self.broadcast.call));
+        }
+
+        Ok(match self.request.action {
+            QueueAction::Purge => call(Call::Purge),
+            QueueAction::Delete {
+                if_unused,
+                if_empty,
+            } => match find(broker, &self.request.name) {
+                Some(queue) => Step::Wait(Wait::Deletion {
+                    queue,
+                    if_unused,
+                    if_empty,
+                }),
+                None => Step::Begin,
+            },
+            _ => {
+                leases.renew(broker, &self.request.name);
+                self.end_wait(broker)
+            }
+        })
     }
 
     /// Stores a state that needs a queue without consumers, if the count has found none.

@@ -7,13 +7,13 @@
 use super::broadcast::Call;
 use super::records::{self, authorize_route, compare};
 use super::request::Request;
-use super::step::{Purpose, Step, Wait, call, propose};
+use super::step::{Purpose, Step, Wait, call, count_whole, propose};
 use super::{adoption, is_clustered, waits};
 use crate::links::Broker;
 use crate::services::leases::Leases;
 use packhorse_catalog::{Command, ConsumerState, Kind, Mode};
 use packhorse_engine::error::Error;
-use packhorse_engine::mail::QueueAction;
+use packhorse_engine::mail::{QueueAction, Requester};
 use packhorse_engine::topology::with_declarer;
 
 pub(super) struct Usage<'a> {
@@ -57,6 +57,11 @@ impl Usage<'_> {
             && !broker.cx.is_acknowledged(Kind::Queue, name)
         {
             return Ok(Step::Wait(Wait::Acknowledgement));
+        }
+
+        // An operator's command gets no counts.
+        if reports_existence && matches!(self.request.client, Some(Requester::Link(_))) {
+            return Ok(count_whole(broker));
         }
         Ok(call(Call::Count))
     }

@@ -1,6 +1,7 @@
 //! Exchanges and declared queues while one node is cut off, on both sides of the cut.
 
 use super::{A, B, C, Client, cluster, heal, isolate, run};
+use crate::address_settings::declaration;
 use crate::forwarding::rule;
 use crate::world::{Mesh, Msg};
 use packhorse_broker::{RefusalKind, Reply};
@@ -11,6 +12,11 @@ fn end_grace_with_leases(mesh: &mut Mesh) {
         cluster.silent_node_grace_ms = 0;
         mesh.configure(node);
     }
+}
+
+/// Creates a queue whose messages stay on the nodes that they are sent to.
+fn spread(mesh: &mut Mesh, queue: &str) {
+    mesh.execute(A, declaration(queue, "home=none"));
 }
 
 #[test]
@@ -37,20 +43,9 @@ fn the_majority_changes_routes_and_confirms_unroutable_messages() {
 }
 
 #[test]
-fn a_purge_succeeds_without_the_messages_of_an_unreachable_node() {
+fn a_purge_that_has_failed_for_a_paused_node_does_not_reach_it_later() {
     cluster(|mesh| {
-        run(mesh, B, "queue q; send - q x", "");
-        run(mesh, C, "send - q y", "");
-        isolate(mesh, C);
-
-        run(mesh, A, "purge q; count q", "0/0");
-        assert_eq!(mesh.depths("q"), [0, 0, 1]);
-    });
-}
-
-#[test]
-fn a_purge_that_has_ended_without_a_paused_node_does_not_reach_it_later() {
-    cluster(|mesh| {
+        spread(mesh, "q");
         let mut client = Client::connect(mesh, A);
         client.expect(mesh, "queue q; send - q x", "");
         run(mesh, C, "send - q y", "");
@@ -58,17 +53,18 @@ fn a_purge_that_has_ended_without_a_paused_node_does_not_reach_it_later() {
         mesh.pause(C);
         client.write(mesh, "purge q; count q");
         mesh.pass(3_100);
-        assert_eq!(client.read(mesh), "0/0");
+        assert_eq!(client.read(mesh), "320");
 
         mesh.resume();
         mesh.pass(2_000);
-        assert_eq!(mesh.depths("q"), [0, 0, 1]);
+        assert_eq!(mesh.depths("q"), [1, 0, 1]);
     });
 }
 
 #[test]
 fn a_late_purge_leaves_the_messages_that_a_node_has_taken_since_it_was_counted() {
     cluster(|mesh| {
+        spread(mesh, "q");
         let [mut purger, mut publisher] = [A, C].map(|node| Client::connect(mesh, node));
         purger.expect(mesh, "queue q", "");
         publisher.expect(mesh, "send - q old", "");
@@ -91,6 +87,7 @@ fn a_late_purge_leaves_the_messages_that_a_node_has_taken_since_it_was_counted()
 #[test]
 fn a_purge_that_waits_for_a_count_leaves_the_successor_of_its_queue() {
     cluster(|mesh| {
+        spread(mesh, "q");
         let [mut purger, mut other] = [A, C].map(|node| Client::connect(mesh, node));
         purger.expect(mesh, "queue q", "");
         other.expect(mesh, "send - q old", "");
@@ -112,6 +109,7 @@ fn a_purge_that_waits_for_a_count_leaves_the_successor_of_its_queue() {
 #[test]
 fn a_purge_is_answered_only_when_a_silent_node_can_no_longer_begin_it() {
     cluster(|mesh| {
+        spread(mesh, "q");
         let mut purger = Client::connect(mesh, A);
         purger.expect(mesh, "queue q", "");
         run(mesh, C, "send - q x", "");
@@ -126,7 +124,7 @@ fn a_purge_is_answered_only_when_a_silent_node_can_no_longer_begin_it() {
         mesh.pass(4_500);
         assert_eq!(purger.read(mesh), "");
         mesh.pass(1_500);
-        assert_eq!(purger.read(mesh), "0/0");
+        assert_eq!(purger.read(mesh), "406");
 
         mesh.resume();
         mesh.pass(5_000);
@@ -150,6 +148,7 @@ fn purge_without_count(bytes: &mut [u8]) {
 #[test]
 fn a_node_refuses_the_uncounted_purge_of_another() {
     cluster(|mesh| {
+        spread(mesh, "purged");
         run(mesh, A, "queue purged", "");
         run(mesh, C, "send - purged x", "");
 
@@ -469,6 +468,7 @@ fn an_election_drops_no_unconfirmed_message_even_if_its_sender_hangs_up() {
 #[test]
 fn requests_wait_for_a_paused_node_only_until_its_lease_has_run_out() {
     cluster(|mesh| {
+        spread(mesh, "q");
         let mut client = Client::connect(mesh, A);
         client.expect(mesh, "queue q; send - q x y", "");
         run(mesh, C, "send - q z", "");
@@ -476,7 +476,9 @@ fn requests_wait_for_a_paused_node_only_until_its_lease_has_run_out() {
         mesh.muted.push(C);
         client.write(mesh, "count q");
         mesh.pass(3_100);
-        assert_eq!(client.read(mesh), "2/0");
+        assert_eq!(client.read(mesh), "320");
+
+        let mut client = Client::connect(mesh, A);
         client.expect(mesh, "get q +no-ack", "x");
 
         let c = mesh[A].client("browser");
@@ -484,7 +486,8 @@ fn requests_wait_for_a_paused_node_only_until_its_lease_has_run_out() {
         mesh.pass(100);
         assert_eq!(mesh[A][c].links[browser].got.len(), 1);
         mesh[A][c].close();
-        client.expect(mesh, "purge q; count q", "0/0");
+        run(mesh, A, "purge q", "320");
+        client.expect(mesh, "get q +no-ack", "y");
 
         mesh.muted.clear();
         mesh.pass(2_000);
