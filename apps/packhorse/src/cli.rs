@@ -137,7 +137,7 @@ pub(crate) enum Verb {
     /// The copy holds everything that was confirmed before the command began, and is verified. The exit code is 65 if it
     /// is damaged.
     ///
-    /// With --cluster, each node gets a directory of its name inside DIR.
+    /// In a cluster, each node gets a directory of its name inside DIR. With --node, DIR holds that node alone.
     #[command(args = scope::flags())]
     Backup(backup::Backup),
     /// Verify, dump or salvage the data directory of a stopped broker

@@ -145,6 +145,9 @@ pub struct Removed {
     pub name: String,
     /// Number of messages removed.
     pub messages: u64,
+    /// A deletion for one node has only purged that node, because others may use the queue.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub kept: bool,
 }
 
 /// Whether a queue is paused.

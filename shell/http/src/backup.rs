@@ -19,7 +19,7 @@ use std::convert::Infallible;
 
 /// Download a backup
 ///
-/// The response holds all messages, definitions and users, for `packhorse backup` to store. One backup runs at a time.
+/// The response holds all messages, definitions and users, for `packhorse backup` to store. One backup runs at a time. In a cluster, `node` is required.
 #[cfg_attr(test, utoipa::path(
     post, path = "/api/v1/backup",
     responses((status = 200, content_type = "application/octet-stream", description = "The backup stream"))

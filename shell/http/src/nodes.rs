@@ -11,6 +11,7 @@ mod deadlines;
 mod deletion;
 mod downloads;
 mod explanations;
+mod gathering;
 mod holds;
 mod lists;
 mod missing;
@@ -21,6 +22,7 @@ mod restoration;
 mod serving;
 mod streams;
 pub(crate) mod survey;
+mod whole_queue;
 
 pub(crate) use calls::{Nodes, SilentNodes};
 pub(crate) use explanations::NODE_UNKNOWN;
@@ -196,7 +198,8 @@ impl ClusterRequest {
 
         let scope = &self.scope;
         if scope.remote.is_none() && !self.is_replay() {
-            if matches!(self.reach, Reach::Change) && !scope.needs_all {
+            if matches!(self.reach, Reach::Change) && !scope.needs_all && !self.is_for_whole_queue()
+            {
                 return Ok(changes::on_this_node(self.run_here(invocation).await).into());
             }
             if self.stays_here() {
@@ -205,6 +208,17 @@ impl ClusterRequest {
         }
 
         Ok(self.forward(invocation).await?.into())
+    }
+
+    /// Returns the name of this node.
+    fn here(&self) -> &str {
+        &self.nodes.app.node.name
+    }
+
+    fn is_for_whole_queue(&self) -> bool {
+        matches!(self.reach, Reach::Change)
+            && !self.scope.is_for_one
+            && whole_queue::covers(&self.route)
     }
 
     /// Returns whether the request begins a replay, whose body says which nodes must run it.
@@ -265,6 +279,9 @@ impl ClusterRequest {
             return Ok(self.nodes.ask(node, &call).await.labeled());
         }
 
+        if self.is_for_whole_queue() {
+            return whole_queue::run(self, invocation, call).await;
+        }
         if matches!(self.reach, Reach::Change) {
             changes::prepare(&self.route, &mut call)?;
             invocation.uri = call.uri.parse().map_err(|_| Problem::unexpected_reply())?;

@@ -156,9 +156,9 @@ fn describe_cluster(document: &mut serde_json::Value) {
         ));
 
         let text = if matches!(reach, Reach::Change) {
-            "Act on every node"
+            "With `false`, act only on this node; with `true`, list each node's result"
         } else if matches!(reach, Reach::Download) {
-            "Include the messages of every node"
+            "With `false`, include only the messages of this node"
         } else {
             "With `false`, ask no other node"
         };

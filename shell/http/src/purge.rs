@@ -55,6 +55,7 @@ pub(crate) async fn purge_queue(
         Json(Removed {
             name: queue.name.clone(),
             messages,
+            kept: false,
         })
         .into_response()
     };

@@ -187,6 +187,7 @@ pub(crate) async fn delete_queue(State(app): Shared, mut request: ApiRequest) ->
         Reply::Deleted { messages } => Ok(Json(Removed {
             name: resolved,
             messages,
+            kept: false,
         })),
         other => Err(refusal(other)),
     }

@@ -52,7 +52,11 @@ async fn delete(
 ) -> Answer<Removed> {
     let command = permanence.apply(app, Command::Topics(command), &request.bounds);
     match app.ask(request.caller.command(command)).await? {
-        Reply::Topics(TopicReply::Deleted(name, messages)) => Ok(Json(Removed { name, messages })),
+        Reply::Topics(TopicReply::Deleted(name, messages)) => Ok(Json(Removed {
+            name,
+            messages,
+            kept: false,
+        })),
         other => Err(refusal(other)),
     }
 }

@@ -99,7 +99,7 @@ pub(crate) fn change<T: Response>(
 
     let json = reply.json.clone();
     show(reply.widened().decode()?);
-    nodes::print_affected_nodes(&json);
+    nodes::print_affected_nodes(&json, &online.scope);
     Ok(())
 }
 
@@ -190,11 +190,6 @@ pub(crate) fn try_get_answer<T: Response>(online: &Online, path: &str) -> Option
     reply.widened().decode().ok()
 }
 
-/// Returns whether any node is known to have the subject of a path.
-pub(crate) fn exists(online: &Online, path: &str) -> bool {
-    call(&without_flags(online), Method::GET, path, "").is_ok()
-}
-
 /// Returns the options for a request that prints nothing and covers all nodes.
 fn without_flags(online: &Online) -> Online {
     Online {
@@ -260,7 +255,7 @@ pub(crate) fn exchange(
     if !online.json
         && let Some(json) = incomplete_change(status, &bytes)
     {
-        nodes::print_affected_nodes(&json);
+        nodes::print_node_results(&json);
     }
     Ok((status, bytes))
 }

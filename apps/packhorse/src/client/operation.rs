@@ -250,7 +250,7 @@ fn print_result(online: &Online, answer: &Answer<Operation>) {
 
     // A replay covers all nodes, although one of them runs it.
     if !online.json && operation.kind != OperationKind::Replay {
-        print_affected_nodes(&answer.json);
+        print_affected_nodes(&answer.json, &online.scope);
     }
 }
 

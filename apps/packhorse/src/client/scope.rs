@@ -58,6 +58,11 @@ impl Scope {
         self.is_cluster
     }
 
+    /// Returns whether `--node` was given.
+    pub(crate) fn names_node(&self) -> bool {
+        self.node.is_some()
+    }
+
     /// Returns whether either flag was given.
     pub(crate) fn is_given(&self) -> bool {
         self.node.is_some() || self.is_cluster
@@ -72,7 +77,8 @@ pub(crate) fn node_flag() -> Arg {
 }
 
 pub(crate) fn flags() -> [Arg; 2] {
-    let help = "Act on every node of the cluster instead of one, and fail if any is missed";
+    let help =
+        "Report each node's result; without --node, a command covers the whole cluster anyway";
     [
         node_flag(),
         Arg::new(CLUSTER_FLAG_ID)

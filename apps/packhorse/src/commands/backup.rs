@@ -21,7 +21,6 @@ use std::sync::mpsc;
 
 const BACKUP: &str = "/api/v1/backup";
 const HOLDS: &str = "/api/v1/backup/holds";
-const STATUS: &str = "/api/v1/status";
 const MAY_HAVE_ERASED: &str = "may still have the text of erased messages";
 
 #[derive(Args)]
@@ -38,18 +37,19 @@ pub(crate) struct Backup {
 pub(crate) fn run(backup: &Backup) -> CommandResult {
     let online = &backup.online;
     let dir = expand(&backup.dir);
-    if online.scope.covers_cluster() {
+    if online.scope.covers_cluster() || (!online.scope.names_node() && is_in_cluster(online)) {
         return back_up_cluster(backup, &dir);
     }
 
     let stored = begin(online, &online.scope.apply(BACKUP), &dir)?.finish(backup)?;
     report::print(&stored.findings, "backed up", online.json);
-    if !online.scope.is_given()
-        && let Ok(coverage) = Coverage::fetch(online, STATUS)
-    {
-        coverage.warn_of_other_nodes("backup");
-    }
     stored.check()
+}
+
+/// If the status is unavailable, the request for the backup gives the better error. A node of a
+/// cluster refuses that request.
+fn is_in_cluster(online: &Online) -> bool {
+    Coverage::fetch(online).is_ok_and(|coverage| coverage.nodes().len() > 1)
 }
 
 /// A backup whose content the broker has fixed.
@@ -166,7 +166,7 @@ fn back_up_cluster(backup: &Backup, dir: &Path) -> CommandResult {
         )));
     }
 
-    let coverage = Coverage::fetch(online, STATUS)?;
+    let coverage = Coverage::fetch(online)?;
     let nodes = coverage.nodes();
     let hold = request_hold(online, Method::POST, HOLDS)?;
 
@@ -210,7 +210,7 @@ fn end_hold(online: &Online, hold: Hold, nodes: &[&str]) -> Vec<String> {
         Ok(ended) => errors.extend(ended.errors),
         Err(_) => errors.push("the end of the hold on messages was not confirmed".into()),
     }
-    if Coverage::fetch(online, STATUS).is_ok_and(|now| now.nodes() != nodes) {
+    if Coverage::fetch(online).is_ok_and(|now| now.nodes() != nodes) {
         errors.push("a node has joined or left the cluster".into());
     }
 

@@ -196,6 +196,7 @@ fn queue_purge(name: &str, audit: &str, online: &Online) -> CommandResult {
         let body = Removed {
             name: done.queue,
             messages: done.messages,
+            kept: false,
         };
         Answer {
             status: 200,
@@ -217,7 +218,7 @@ fn queue_purge(name: &str, audit: &str, online: &Online) -> CommandResult {
             count(answer.body.messages),
             escape(&answer.body.name)
         );
-        nodes::print_affected_nodes(&answer.json);
+        nodes::print_affected_nodes(&answer.json, &online.scope);
     }
     Ok(())
 }

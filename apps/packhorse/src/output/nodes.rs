@@ -1,5 +1,6 @@
 //! Shows what a response says about the nodes of a cluster.
 
+use crate::client::scope::Scope;
 use crate::output::escape;
 use crate::output::format::{count, entries, text};
 use crate::output::table::{Row, Table};
@@ -190,15 +191,19 @@ pub(crate) fn print_status(status: &Value) {
 }
 
 /// Says on which nodes a change was made.
-pub(crate) fn print_affected_nodes(json: &Value) {
-    let nodes = parts(json);
-    if nodes.is_empty()
+pub(crate) fn print_affected_nodes(json: &Value, scope: &Scope) {
+    if scope.names_node()
+        && parts(json).is_empty()
         && let Some(node) = json[NODE].as_str()
     {
-        outln!("on node {} only; --cluster acts on all nodes", escape(node));
+        outln!("on node {} only", escape(node));
     }
+    print_node_results(json);
+}
 
-    for node in nodes {
+/// Prints each node's result of a change.
+pub(crate) fn print_node_results(json: &Value) {
+    for node in parts(json) {
         let result = &node.json["result"];
         let mut line = match node.outcome {
             "ok" if Operation::from_json(result).is_ok_and(|done| done.is_partial()) => {

@@ -161,7 +161,6 @@ async fn describe(visit: &Visit, name: &str, form: &Fields) -> Result<Action, Pr
     }
 
     retention::offer_undo(visit, name, form, &mut action).await;
-    scope::offer(visit, name, form, &mut action).await?;
     Ok(action)
 }
 
@@ -305,9 +304,11 @@ impl Action {
 
     async fn run(&mut self, visit: &Visit, form: &Fields) -> Result<Outcome, Problem> {
         let mut body = self.body.clone();
-        for input in self.inputs.iter().filter(|input| {
-            ![scope::FIELD, Permanence::PARAMETER, policies::OPERATOR].contains(&input.name)
-        }) {
+        for input in self
+            .inputs
+            .iter()
+            .filter(|input| ![Permanence::PARAMETER, policies::OPERATOR].contains(&input.name))
+        {
             let invalid =
                 |rule| Problem::bad("invalid-argument", format!("{} must {rule}", input.label));
             if let Some(value) = input.parse(form.get(input.name)).map_err(invalid)? {

@@ -564,7 +564,12 @@ async fn update(app: &App, name: String, state: QueueState) -> Result<(), Proble
 }
 
 async fn pause(app: &App, queue: String, paused: bool) -> Result<(), Problem> {
-    let command = MessageCommand::Pause(paused);
-    ask(app, Command::Messages { queue, command }).await?;
+    for command in [
+        MessageCommand::RecordPause(paused),
+        MessageCommand::Pause(paused),
+    ] {
+        let queue = queue.clone();
+        ask(app, Command::Messages { queue, command }).await?;
+    }
     Ok(())
 }

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 /// Returns the answer for a change that only this node was asked to make.
 pub(super) fn on_this_node(mut answer: NodeAnswer) -> NodeAnswer {
     if answer.status == 404 {
-        answer = answer.with_note("other nodes are asked only with --cluster or --node");
+        answer = answer.with_note("no other node was asked");
     }
     answer.labeled()
 }
@@ -28,15 +28,19 @@ pub(super) fn prepare(route: &str, call: &mut Call) -> Result<(), Problem> {
         || !arguments["sequences"].is_null()
         || !arguments["limit"].is_null()
     {
-        let detail = "sequence numbers and a limit apply to one node; name it with --node \
-                      instead of --cluster";
+        let detail = "sequence numbers and a limit apply to one node; name it with --node";
         return Err(Problem::bad("invalid-argument", detail));
     }
 
+    limit_wait(route, call);
+    Ok(())
+}
+
+/// Makes a long purge answer before the request to its node times out.
+pub(super) fn limit_wait(route: &str, call: &mut Call) {
     if route.ends_with("/messages") && parameter(&call.uri, "wait").is_none() {
         call.uri = with_parameter(&call.uri, "wait", Some("20000"));
     }
-    Ok(())
 }
 
 /// Reports each node's result, and fails unless every node has done its part or is doing it.

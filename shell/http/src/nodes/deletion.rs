@@ -5,6 +5,7 @@
 
 use super::answers::NodeAnswer;
 use super::calls::{Call, Nodes};
+use super::gathering::{self, Location, not_carried_out};
 use super::{ClusterRequest, deadlines, segment, with_parameter};
 use crate::problem::Problem;
 use crate::service::Invocation;
@@ -12,10 +13,11 @@ use axum::http::Method;
 use futures_util::future::join_all;
 use packhorse_api::field;
 use packhorse_api::nodes::{CLUSTER, NODES, WARNINGS};
+use packhorse_api::queues::Removed;
 use packhorse_api::retention::RetainedSpace;
 use packhorse_broker::coordinator::{Coordinator, Counts, Decision, NodeResult, Operation, Scope};
 use packhorse_broker::{Command, Reply, TopicCommand, TopicReply};
-use packhorse_model::QueueName;
+use packhorse_model::{QueueName, SortedSet};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
@@ -99,14 +101,14 @@ pub(super) async fn run(
     };
     match coordinator.decide() {
         Decision::Proceed => {}
-        Decision::Incomplete(node) => {
-            let detail = format!("carried out on no node; {}", part_of(node)?.answer.error());
-            return Err(Problem::unavailable("cluster-incomplete", detail));
-        }
+        Decision::Incomplete(node) => return Err(not_carried_out(&part_of(node)?.answer)),
         Decision::PurgeInstead(node) => return Ok(purge(request, part_of(node)?).await),
     }
 
     let is_forced = is_forced?;
+    if !is_forced {
+        check_needed_nodes(request, &parts).await?;
+    }
     if let Scope::Node(node) = &scope
         && is_forced
         && would_erase_elsewhere(request, node, &parts).await
@@ -154,6 +156,21 @@ pub(super) async fn run(
         answer.body[CLUSTER][WARNINGS] = warnings.into();
     }
     Ok(answer)
+}
+
+/// Fails if a node that has not answered may hold messages that the deletion would end.
+async fn check_needed_nodes(request: &ClusterRequest, parts: &[Part]) -> Result<(), Problem> {
+    let Some(silent) = parts.iter().find(|part| part.answer.is_unavailable()) else {
+        return Ok(());
+    };
+
+    let queues = SortedSet::from_iter(parts.iter().flat_map(|part| &part.queues));
+    for queue in queues {
+        if let Location::Spread = gathering::locate(&request.nodes, queue).await? {
+            return Err(not_carried_out(&silent.answer));
+        }
+    }
+    Ok(())
 }
 
 /// Translates the parameters `cluster` and `node`.
@@ -226,7 +243,11 @@ async fn purge(request: &ClusterRequest, part: &Part) -> NodeAnswer {
     } else {
         "name"
     };
-    result.body = json!({ "name": part.answer.body[field], "messages": messages });
+    result.body = packhorse_api::to_json(&Removed {
+        name: part.answer.body[field].as_str().unwrap_or_default().into(),
+        messages,
+        kept: true,
+    });
     result.labeled()
 }
 

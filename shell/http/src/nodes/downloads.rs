@@ -2,6 +2,7 @@
 
 use super::answers::NodeAnswer;
 use super::calls::{Call, Nodes};
+use super::gathering::{self, Location};
 use super::reach::is_retained_export;
 use super::streams::Reader;
 use super::{ClusterHold, ClusterRequest, segment, with_parameter};
@@ -15,7 +16,6 @@ use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use futures_util::stream;
 use packhorse_api::messages::ExportError;
-use packhorse_api::nodes::CLUSTER;
 use std::collections::VecDeque;
 use std::convert::Infallible;
 
@@ -29,7 +29,9 @@ pub(super) async fn run(
         query,
         ..
     } = download;
-    if scope.remote.is_none() && !scope.needs_all {
+    let is_retained = is_retained_export(&download.route, query);
+    let is_for_here = scope.is_for_one || (is_retained && !scope.needs_all);
+    if scope.remote.is_none() && is_for_here {
         return Ok(invocation.run_handler().await);
     }
 
@@ -42,11 +44,12 @@ pub(super) async fn run(
 
     if download.route.ends_with("/backup") {
         let Some(node) = &scope.remote else {
-            return Err(invalid_parameter(
-                CLUSTER,
-                "true",
-                "omitted; ask for each node's backup with node=NAME",
-            ));
+            let detail = format!(
+                "a response holds the backup of one node, so the parameter node must be {}; \
+                 `packhorse backup` copies all of them",
+                nodes.choices()
+            );
+            return Err(Problem::bad("invalid-parameter", detail));
         };
         return Ok(match backup(nodes, node, &call).await {
             Ok(response) => response.into(),
@@ -54,39 +57,37 @@ pub(super) async fn run(
         });
     }
 
-    if scope.needs_all
-        && let Some(after) = query.given("after")
-    {
-        return Err(invalid_parameter(
-            "after",
-            after,
-            "omitted for a cluster, because each node numbers its own messages",
-        ));
-    }
-    let pending = match &scope.remote {
-        Some(node) => [node.clone()].into(),
-        None => [&nodes.app.node.name]
-            .into_iter()
-            .chain(&nodes.others)
-            .cloned()
-            .collect(),
-    };
+    let remaining = query.whole_number("limit")?.unwrap_or(u64::MAX);
+    let (_, queue) = segment(&download.route, &download.uri, "{name}").unwrap_or_default();
     let mut export = Export {
         nodes: nodes.clone(),
         call,
-        pending,
+        pending: nodes.all().into(),
         reader: None,
-        remaining: query.whole_number("limit")?.unwrap_or(u64::MAX),
+        remaining,
         errors: Vec::new(),
         hold: None,
     };
+    if let Some(node) = &scope.remote {
+        export.pending = [node.clone()].into();
+        return Ok(export.respond().await);
+    }
 
-    // Retained messages do not travel to consumers, so they need no hold.
-    if scope.needs_all
-        && !is_retained_export(&download.route, query)
-        && let Some((_, queue)) = segment(&download.route, &download.uri, "{name}")
-    {
-        export.hold = Some(ClusterHold::begin(nodes.clone(), Some(queue)).await);
+    // Retained messages stay where they were consumed, so they need no gathering and no hold.
+    let location = if is_retained {
+        Location::Spread
+    } else {
+        gathering::locate(nodes, &queue).await?
+    };
+    match (&location, query.given("after")) {
+        (Location::Spread, Some(after)) => {
+            let rule = "given with node, because each node numbers its own messages";
+            return Err(invalid_parameter("after", after, rule));
+        }
+        (Location::Homeless, Some(_)) => export.pending.truncate(1),
+        (Location::Home(gathering), Some(_)) => export.pending = [gathering.home.clone()].into(),
+        (_, None) if is_retained => {}
+        (_, None) => export.hold_queue(queue, &location).await,
     }
     Ok(export.respond().await)
 }
@@ -130,6 +131,22 @@ impl Drop for Export {
 }
 
 impl Export {
+    /// Chooses the nodes to export, and keeps messages from moving between them. The home comes
+    /// first, and the others add what their consumers hold.
+    async fn hold_queue(&mut self, queue: String, location: &Location) {
+        if !matches!(location, Location::Spread) {
+            (self.nodes, _) = gathering::roll_call(&self.nodes, &queue).await;
+        }
+
+        let mut order = self.nodes.all();
+        if let Location::Home(gathering) = location {
+            order.retain(|node| *node != gathering.home);
+            order.insert(0, gathering.home.clone());
+        }
+        self.pending = order.into();
+        self.hold = Some(ClusterHold::begin(self.nodes.clone(), Some(queue)).await);
+    }
+
     async fn respond(mut self) -> Output {
         if let Some(refusal) = self.open_next().await {
             return refusal.into();

@@ -11,10 +11,9 @@ use serde_json::{Value, json};
 const FINDING: [&str; 3] = ["cause", "stuck", "explanation"];
 
 /// The suggested commands that act on one node.
-const NODE_COMMANDS: [&str; 6] = [
+const NODE_COMMANDS: [&str; 5] = [
     "link close",
     "message ",
-    "queue resume",
     "queue retry",
     "lane show",
     "bridge start",

@@ -117,7 +117,7 @@ impl ClusterHold {
     }
 }
 
-async fn ask_node(nodes: &Nodes, node: &str, call: &Call) -> NodeAnswer {
+pub(super) async fn ask_node(nodes: &Nodes, node: &str, call: &Call) -> NodeAnswer {
     match tokio::time::timeout(TIMEOUT, nodes.ask(node, call)).await {
         Ok(answer) => answer,
         Err(_) => NodeAnswer::unavailable(node, format!("node {node} did not answer in time")),

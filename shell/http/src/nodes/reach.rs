@@ -32,7 +32,7 @@ pub(crate) enum Reach {
     One,
     /// A file of any size, which another node sends in pieces.
     Download,
-    /// Acts on one node, or on all if the request says so.
+    /// Acts on the nodes that have its subject, unless the request names one.
     Change,
 }
 

@@ -48,7 +48,7 @@ pub(super) async fn run(
 }
 
 /// Removes the node from each `SEQUENCE@NODE`. A plain sequence is one of the node that was asked.
-fn group_by_node(
+pub(super) fn group_by_node(
     request: &ClusterRequest,
     sequences: Vec<SequenceNumber>,
 ) -> Result<SortedMap<String, Vec<SequenceNumber>>, Problem> {

@@ -315,7 +315,12 @@ fn a_restored_node_rejoins_by_itself_only_at_its_own_address() {
     let a = joined(dir, "a", None, &[]);
     let b = joined(dir, "b", Some(&a), &[]);
     let address = b.amqp();
-    b.done(&["backup", dir.join("drill/data").to_str().unwrap()]);
+    b.done(&[
+        "backup",
+        dir.join("drill/data").to_str().unwrap(),
+        "--node",
+        "b",
+    ]);
     b.kill();
 
     for _ in 0..2 {
@@ -332,7 +337,12 @@ fn an_operator_can_let_a_restored_node_rejoin_elsewhere() {
     let dir = dir.path();
     let a = joined(dir, "a", None, &[]);
     let b = joined(dir, "b", Some(&a), &[]);
-    b.done(&["backup", dir.join("moved/data").to_str().unwrap()]);
+    b.done(&[
+        "backup",
+        dir.join("moved/data").to_str().unwrap(),
+        "--node",
+        "b",
+    ]);
     b.kill();
 
     let status = start(dir, "moved", Some(&a), &[]).done(&["status"]);

@@ -2,6 +2,7 @@
 
 mod coverage;
 mod recorded;
+mod whole_queue;
 
 use crate::common::{Broker, get, get_text, packhorse, refused, succeed};
 use packhorse_test_support::until;
@@ -108,7 +109,7 @@ pub(crate) fn has(text: &str, part: &str) {
 
 #[test]
 fn a_node_shows_the_messages_of_another_and_keeps_its_own_fields() {
-    let (_dir, [a, b]) = cluster();
+    let (_dir, [a, b]) = spread_cluster();
     run(&a, "send orders saddle --count 10");
     await_queue(&b, "orders");
 
@@ -179,8 +180,8 @@ fn a_node_shows_the_messages_of_another_and_keeps_its_own_fields() {
 }
 
 #[test]
-fn a_change_acts_on_one_node_unless_it_is_extended() {
-    let (_dir, [a, b]) = cluster();
+fn a_change_of_a_spread_queue_acts_on_all_nodes_unless_it_names_one() {
+    let (_dir, [a, b]) = spread_cluster();
     run(&a, "send orders from-a --count 10");
     run(&b, "send orders from-b --count 2");
 
@@ -191,11 +192,11 @@ fn a_change_acts_on_one_node_unless_it_is_extended() {
     has(&run(&b, &format!("message show orders {remote}")), "from-a");
     has(
         &run(&b, &format!("message delete orders {remote}")),
-        "on node a only",
+        "1 message deleted from orders",
     );
 
     has(
-        &fail(&b, "message delete orders 1 --cluster"),
+        &fail(&b, "queue move orders old --limit 1"),
         "apply to one node",
     );
     has(
@@ -204,12 +205,12 @@ fn a_change_acts_on_one_node_unless_it_is_extended() {
     );
 
     has(
-        &run(&b, "queue purge orders"),
+        &run(&b, "queue purge orders --node b"),
         "2 messages of queue orders removed on node b only",
     );
     assert_eq!(a.queue("orders")["depth"], 9);
 
-    has(&run(&b, "queue pause orders"), "on node b only");
+    has(&run(&b, "queue pause orders --node b"), "on node b only");
     assert_eq!(a.queue("orders")["paused"], false);
     has(
         &run(&b, "queue pause orders --cluster"),
@@ -217,16 +218,20 @@ fn a_change_acts_on_one_node_unless_it_is_extended() {
     );
     has(
         &run(&b, "queue explain orders"),
-        "`packhorse queue resume --node a orders`",
+        "`packhorse queue resume orders`",
     );
-    run(&b, "queue resume --node a orders");
+    has(
+        &fail(&b, "queue resume --node a orders"),
+        "paused on all nodes",
+    );
+    run(&b, "queue resume orders");
     assert_eq!(
         [&a.queue("orders")["paused"], &b.queue("orders")["paused"]],
-        [false, true]
+        [false, false]
     );
 
     has(
-        &run(&b, "queue move orders old --cluster"),
+        &run(&b, "queue move orders old"),
         "node a: done, 9 messages",
     );
     await_queue(&b, "old");
@@ -243,7 +248,7 @@ fn a_change_acts_on_one_node_unless_it_is_extended() {
 
 #[test]
 fn deleting_a_queue_removes_it_from_all_nodes_or_from_none() {
-    let (_dir, [a, b, c]) = cluster();
+    let (_dir, [a, b, c]) = spread_cluster();
     let exists =
         || [&a, &b, &c].map(|node| api(node, "queues/orders?cluster=false")["name"] == "orders");
     run(&a, "queue create orders");
@@ -277,7 +282,7 @@ fn deleting_a_queue_removes_it_from_all_nodes_or_from_none() {
 
 #[test]
 fn deleting_a_subscription_counts_its_messages_on_all_nodes() {
-    let (_dir, [a, b, c]) = cluster();
+    let (_dir, [a, b, c]) = spread_cluster();
     let subscribe_and_publish = || {
         run(&b, "subscription create s --topic prices");
         run(&a, "send topic://prices x --count 7");
@@ -311,7 +316,7 @@ fn deleting_a_subscription_counts_its_messages_on_all_nodes() {
     subscribe_and_publish();
     has(
         &run(&b, "subscription delete s --force --node c"),
-        "deleted with 2 messages on node c only",
+        "not deleted; 2 messages purged on node c only",
     );
     assert_eq!(api(&b, "subscriptions/s?cluster=false")["messages"], 0);
     assert_eq!(api(&b, "subscriptions/s")["cluster"]["messages"], 7);
@@ -319,10 +324,10 @@ fn deleting_a_subscription_counts_its_messages_on_all_nodes() {
 
 #[test]
 fn a_queue_that_is_full_or_paused_on_another_node_names_that_node() {
-    let (_dir, [a, b]) = cluster();
+    let (_dir, [a, b]) = spread_cluster();
     run(&b, "queue create short --max-messages 1");
     run(&b, "send short x");
-    run(&b, "queue pause short");
+    run(&b, "queue pause short --node b");
     await_queue(&a, "short");
 
     let shown = run(&a, "queue show short");
@@ -375,11 +380,14 @@ fn a_node_that_is_paused_or_down_is_unknown() {
     a.kill();
     check();
 
-    has(
-        &fail(&b, "queue purge orders --cluster"),
-        "carried out on b, c only; node a",
-    );
-    assert_eq!(c.queue("orders")["depth"], 0);
+    for line in [
+        "queue purge orders",
+        "queue move orders old",
+        "queue delete orders",
+    ] {
+        has(&fail(&b, line), "carried out on no node; node a");
+    }
+    assert_eq!(c.queue("orders")["depth"], 3);
 
     for line in [
         "queue create later",
@@ -398,7 +406,7 @@ fn a_node_that_is_paused_or_down_is_unknown() {
 
     for (line, outcome) in [
         ("topic delete news --force", "are not counted"),
-        ("queue delete orders", "become dead letters"),
+        ("queue delete orders --force", "are not counted"),
     ] {
         let output = b.run_line(line);
         has(
@@ -411,13 +419,17 @@ fn a_node_that_is_paused_or_down_is_unknown() {
 #[test]
 fn a_permanent_deletion_for_one_node_leaves_what_others_can_restore() {
     const DELETE: &str = "queue delete orders --force --node b --permanent";
-    let (_dir, [a, b]) = cluster();
+    let (_dir, [a, b]) = spread_cluster();
     run(&a, "queue create orders");
     run(&a, "send orders x --count 5");
-    run(&a, "queue purge orders");
+    run(&a, "queue purge orders --node a");
     run(&b, "send orders x --count 3");
 
     let output = a.run_line(DELETE);
+    has(
+        &String::from_utf8_lossy(&output.stdout),
+        "queue orders not deleted; 3 messages purged",
+    );
     has(&String::from_utf8_lossy(&output.stderr), "still exists");
     assert_eq!(b.queue("orders")["depth"], 0);
 
@@ -432,7 +444,7 @@ fn a_permanent_deletion_for_one_node_leaves_what_others_can_restore() {
 
 #[test]
 fn a_deletion_for_a_node_that_is_down_keeps_its_messages_as_dead_letters() {
-    let (dir, [a, b, _c]) = cluster();
+    let (dir, [a, b, _c]) = spread_cluster();
     run(&a, "queue create orders");
     run(&a, "send orders x --count 10");
     await_queue(&b, "orders");
@@ -460,7 +472,7 @@ fn a_deletion_of_messages_that_has_failed_at_a_paused_node_does_not_reach_it_lat
 }
 
 fn check_removal_at_paused_node(line: &str) {
-    let (_dir, [a, b, _c]) = cluster();
+    let (_dir, [a, b, _c]) = spread_cluster();
     run(&a, "queue create orders");
     run(&a, "send orders x --count 10");
     await_queue(&b, "orders");
@@ -523,7 +535,7 @@ fn pages_of_any_size_list_everything_once() {
 
 #[test]
 fn branches_and_connections_are_managed_from_any_node() {
-    let (_dir, [a, b]) = cluster();
+    let (_dir, [a, b]) = spread_cluster();
     run(&a, "tx prepare 7:01:01 --send orders=x");
     has(&run(&b, "tx list"), "7:01:01 prepared");
     has(&run(&b, "tx show 7:01:01"), "node a");

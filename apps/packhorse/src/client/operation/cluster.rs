@@ -6,7 +6,7 @@ use crate::client::options::Online;
 use crate::output::escape;
 use crate::output::format::{count, entries, text};
 use crate::output::meter::Meter;
-use crate::output::nodes::print_affected_nodes;
+use crate::output::nodes::print_node_results;
 use crate::{CommandResult, End};
 use packhorse_api::Response;
 use packhorse_api::nodes::{CLUSTER, NODE, NODES, parts};
@@ -114,7 +114,7 @@ fn print_results(json: &Value, messages: u64) {
 
     let is_dry_run = sum.as_ref().is_some_and(|sum| sum.dry_run);
     if !is_dry_run {
-        print_affected_nodes(json);
+        print_node_results(json);
     }
 
     match sum {

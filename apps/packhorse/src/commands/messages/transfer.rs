@@ -2,10 +2,9 @@
 
 use super::arguments::{Filter, Queue};
 use super::period::Period;
-use crate::client::coverage::Coverage;
 use crate::client::http::{Answer, Method, download, try_get};
 use crate::client::options::Online;
-use crate::client::url::{query, queue_path};
+use crate::client::url::query;
 use crate::client::{operation, scope};
 use crate::output::destination::Destination;
 use crate::output::escape;
@@ -51,7 +50,7 @@ pub(crate) struct Export {
     /// Export at most N messages
     #[arg(long, value_name = "N")]
     limit: Option<u64>,
-    /// Start after this sequence number; in a cluster, this covers one node
+    /// Start after this sequence number; in a cluster, this covers only the queue's home
     #[arg(long, value_name = "SEQUENCE")]
     after: Option<String>,
 }
@@ -94,13 +93,6 @@ impl Export {
                 .concat(),
             );
         let online = &self.queue.online;
-        // If this fails, the export itself gives the better error.
-        if !is_retained
-            && !online.scope.is_given()
-            && let Ok(coverage) = Coverage::fetch(online, &queue_path(&self.queue.name))
-        {
-            coverage.warn_of_other_nodes("export");
-        }
         if is_retained && self.after.is_some() && !online.scope.is_given() && is_clustered(online) {
             errln!(
                 "packhorse: warning: each node has its own sequence numbers, so --after exports only those of this one; choose another with --node"

@@ -1,4 +1,4 @@
-//! Backups, exports, rates and explanations cover the whole cluster, or say what they leave out.
+//! Backups, exports, rates and explanations cover the whole cluster.
 
 use super::*;
 use packhorse_client::{AckMode, ConnectOptions, Connection, Consumer, ConsumerOptions};
@@ -24,20 +24,13 @@ async fn worker(node: &Broker, id: &str) -> (Connection, Consumer) {
 }
 
 #[test]
-fn an_export_covers_all_nodes_or_says_what_it_lacks() {
-    let (dir, [a, b]) = cluster();
+fn an_export_covers_all_nodes_or_fails() {
+    let (dir, [a, b]) = spread_cluster();
     run(&b, "send orders saddle --count 1300");
     await_queue(&a, "orders");
 
-    let [lines, warning] = outputs(&a, &["queue", "export", "orders"]);
-    assert_eq!(lines, "");
-    has(
-        &warning,
-        "covers only node a, and leaves out 1300 messages on node b",
-    );
-
     run(&a, "send orders bridle --count 2");
-    let [lines, warning] = outputs(&a, &["queue", "export", "orders", "--cluster"]);
+    let [lines, warning] = outputs(&a, &["queue", "export", "orders"]);
     assert_eq!(lines.lines().count(), 1302);
     assert!(!warning.contains("warning"), "{warning}");
 
@@ -45,7 +38,7 @@ fn an_export_covers_all_nodes_or_says_what_it_lacks() {
     assert_eq!(lines.lines().count(), 1300);
 
     let file = dir.path().join("orders.jsonl");
-    let export = format!("queue export orders {} --cluster", file.display());
+    let export = format!("queue export orders {}", file.display());
     std::fs::write(&file, "outdated").unwrap();
     run(&a, &export);
 
@@ -55,24 +48,21 @@ fn an_export_covers_all_nodes_or_says_what_it_lacks() {
 }
 
 #[test]
-fn a_backup_covers_all_nodes_or_says_what_it_lacks() {
+fn a_backup_covers_all_nodes_or_fails() {
     let (dir, [a, b]) = cluster();
     let path = |name: &str| dir.path().join(name).display().to_string();
     run(&b, "send orders saddle --count 1300");
 
-    let [_, warning] = outputs(&a, &["backup", &path("one")]);
-    has(
-        &warning,
-        "covers only node a, and leaves out 1300 messages on node b",
-    );
+    outputs(&a, &["backup", &path("one"), "--node", "b"]);
+    assert!(!dir.path().join("one/b").exists());
 
-    let [report, _] = outputs(&a, &["backup", &path("all"), "--cluster"]);
+    let [report, _] = outputs(&a, &["backup", &path("all")]);
     has(&report, "node a: backed up");
     has(report.split_once("node b: backed up").unwrap().1, "1300");
 
     b.kill();
     has(
-        &fail(&a, &format!("backup {} --cluster", path("partial"))),
+        &fail(&a, &format!("backup {}", path("partial"))),
         "the backup lacks node b",
     );
 }

@@ -135,7 +135,7 @@ fn prepare(situation: Situation, player: &Player<'_>, nodes: &[Broker; 3]) {
     }
 
     send(player, "b", "/queues/short", 1);
-    player.require("b POST /queues/short/pause");
+    player.require("b POST /queues/short/pause?node=b");
 
     run(b, "tx prepare 7:0b:01 --send staged=b1");
     run(c, "tx prepare 7:0c:01 --send pending=c1");

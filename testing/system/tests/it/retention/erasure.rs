@@ -178,7 +178,10 @@ fn the_backup_of_an_older_broker_keeps_its_format() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = listener.local_addr().unwrap().to_string();
     let mut command = packhorse();
-    command.arg("backup").arg(dir.path()).args(["--url", &url]);
+    command
+        .arg("backup")
+        .arg(dir.path())
+        .args(["--url", &url, "--node", "a"]);
     let child = command.stdout(Stdio::piped()).spawn().unwrap();
 
     let (mut socket, _) = listener.accept().unwrap();

@@ -64,7 +64,7 @@ async fn one_nodes_skipped_message_or_absence_fails_the_command_and_the_rest_is_
     has(&exits(1, &b, "queue erase q --all --dry-run"), "at least 3");
     has(
         &exits(1, &b, "queue purge other --cluster"),
-        "2 messages in total",
+        "carried out on no node",
     );
 }
 
