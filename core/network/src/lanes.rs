@@ -383,7 +383,12 @@ impl Lanes {
             }
             LanesMail::Abandon(abandonment) => self.abandon(host, abandonment),
             LanesMail::Hold(round) => self.on_hold(host, round),
-            LanesMail::Gather { command, queue, id } => self.on_gather(host, command, queue, id),
+            LanesMail::Gather {
+                command,
+                queue,
+                id,
+                only_counts,
+            } => self.on_gather(host, command, queue, id, only_counts),
             LanesMail::EndGathering(queue, id) => self.end_gathering(host.cx, queue, id),
         }
     }

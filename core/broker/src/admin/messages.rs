@@ -87,6 +87,7 @@ impl Executor<'_> {
                     command: id,
                     queue,
                     id: gathering,
+                    only_counts: false,
                 }));
                 Ok(None)
             }

@@ -293,6 +293,8 @@ pub enum LanesMail {
         command: u64,
         queue: QueueId,
         id: u64,
+        /// The command only counts the messages, so the home goes on lending them.
+        only_counts: bool,
     },
     /// To the queue's shard: ends the gathering with this id.
     EndGathering(QueueId, u64),

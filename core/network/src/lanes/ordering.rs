@@ -25,6 +25,7 @@ use super::pairing::Pairing;
 use super::queue_lanes::QueueLanes;
 use super::restrictions::{Flow, Intake, Restrictions, Scope};
 use borrowing::Borrowings;
+use gathering::RecallAnswer;
 use home::Home;
 use in_transit::Targets;
 use loans::Loans;
@@ -32,7 +33,7 @@ use packhorse_engine::context::Context;
 use packhorse_engine::mail::{HomeChange, HomeRecord, HomeTenure, HomesMail, REGISTRY, SessionRef};
 use packhorse_engine::queues::needs_home;
 use packhorse_lane::wire::OrderReport;
-use packhorse_model::{AUTO_HOME, BrokerId, NO_HOME, QueueId, QueueKind};
+use packhorse_model::{AUTO_HOME, BrokerId, NO_HOME, OnFull, QueueId, QueueKind};
 use packhorse_queue::{Borrowed, Gate, Queue, Serving, Sparing};
 use tenure::Tenure;
 
@@ -50,6 +51,7 @@ pub(super) struct OrderState {
     tenure: Tenure,
     pub(super) loans: Loans,
     borrowings: Borrowings,
+    recall: RecallAnswer,
     /// The queue had a home or waited for one at the last visit.
     was_homed: bool,
     /// Since when neither this node nor a connected home has known which consumers wait.
@@ -245,7 +247,6 @@ impl Visit<'_, '_> {
             restrictions.send_policy.includes_delayed = true;
             restrictions.send_policy.below = accepted_below;
             restrictions.report.sends_accepted = accepted_below.is_some();
-            restrictions.report.recalled = heard.recall;
             restrictions.intake = Intake::Unlimited;
             restrictions.flow = if pushes { Flow::Pushed } else { Flow::Bypassed };
         }
@@ -353,6 +354,7 @@ impl OrderState {
                 }
 
                 self.borrowings.return_messages(visit, home);
+                self.recall.answer(visit, home);
                 if self.owes_ids && duplicate_ids::try_export(visit, home) {
                     self.owes_ids = false;
                 }
@@ -622,6 +624,16 @@ impl QueueLanes {
             && pairing.is_node()
             && can_have_home(env)
         {
+            // The transfers behind the report arrive before the next visit, and must not pass the limits on
+            // the strength of an earlier one.
+            if pairing.has_reported(|report| report.sends_accepted) && !report.sends_accepted {
+                pairing.restrictions.admits_all = env
+                    .queue()
+                    .is_some_and(|queue| queue.capacity().on_full() == OnFull::Reject);
+            }
+            if pairing.restrictions.intake == Intake::Returned && !report.returns {
+                pairing.restrictions.intake = Intake::Closed;
+            }
             pairing.reports.heard = Some((source, report));
             self.ordering.get_or_insert_default();
         }

@@ -143,6 +143,10 @@ impl Unconfirmed {
         (!displaces).then_some(self.accepted_below)
     }
 
+    pub(super) fn has_unsent_below(&self, queue: &Queue, home: BrokerId, below: Sequence) -> bool {
+        first_unsent(queue, self.floor, Some(home)).is_some_and(|first| first < below)
+    }
+
     /// Returns what the home must check about a message.
     #[inline]
     pub(super) fn send_of(&self, sequence: Sequence) -> Option<ForwardedSend> {

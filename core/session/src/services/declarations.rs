@@ -671,7 +671,12 @@ impl Declarations {
                 self.pending_counts.insert(command, pending);
 
                 let id = gathering_of(caller);
-                let mail = LanesMail::Gather { command, queue, id };
+                let mail = LanesMail::Gather {
+                    command,
+                    queue,
+                    id,
+                    only_counts: !precedes_purge,
+                };
                 return send_to_queue(broker, queue, Body::Lanes(mail));
             }
             Call::FindOwner => {

@@ -1,11 +1,12 @@
 //! Replays of messages that are chosen by their sequence or their text.
 //!
-//! Any other replay is one job, which fetches the messages of all nodes. A sequence is valid only on
+//! Any other replay is one job at the home of its target, which fetches the messages of all nodes. A sequence is valid only on
 //! its node, and only that node can search its messages, so here each node runs a job of its own.
 
 use super::answers::NodeAnswer;
 use super::calls::Call;
-use super::{ClusterRequest, changes};
+use super::gathering::{self, Location};
+use super::{ClusterRequest, changes, segment};
 use crate::arguments::Arguments;
 use crate::problem::Problem;
 use crate::request::invalid_parameter;
@@ -38,6 +39,8 @@ pub(super) async fn run(
         for node in [&nodes.app.node.name].into_iter().chain(&nodes.others) {
             calls.push(nodes.ask(node, call));
         }
+    } else if let Some(home) = remote_home(request, &arguments).await? {
+        calls.push(nodes.ask(&home, call));
     }
 
     let mut answers = join_all(calls).await;
@@ -45,6 +48,26 @@ pub(super) async fn run(
         return Ok(Some(changes::combine(answers, call)));
     }
     Ok(answers.pop().map(NodeAnswer::labeled))
+}
+
+/// Returns the other node that is the home of the replay's target. Only a job on that node sees whether
+/// the copies of an earlier replay still wait.
+async fn remote_home(
+    request: &ClusterRequest,
+    arguments: &ReplayArguments,
+) -> Result<Option<String>, Problem> {
+    if request.scope.is_for_one {
+        return Ok(None);
+    }
+
+    let (_, source) = segment(&request.route, &request.uri, "{name}").unwrap_or_default();
+    let target = arguments.to.as_ref().unwrap_or(&source);
+    Ok(match gathering::locate(&request.nodes, target).await? {
+        Location::Home(gathering) if gathering.home != request.here() => {
+            Some(gathering.home.clone())
+        }
+        Location::Home(_) | Location::Spread | Location::Homeless => None,
+    })
 }
 
 /// Removes the node from each `SEQUENCE@NODE`. A plain sequence is one of the node that was asked.

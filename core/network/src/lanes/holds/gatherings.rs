@@ -22,6 +22,7 @@ struct Gathering {
     began_ms: u64,
     /// The command, until it has its answer.
     command: Option<u64>,
+    only_counts: bool,
 }
 
 /// The gatherings of this shard's queues.
@@ -38,6 +39,12 @@ impl Env<'_> {
             .map(|gathering| gathering.began_ms)
             .max();
         began_ms.is_some_and(|began_ms| !self.has_reached(began_ms + LEASE_MS))
+    }
+
+    /// Returns whether a command needs the queue's messages to stay at the home.
+    pub(in crate::lanes) fn is_lending_stopped(&self) -> bool {
+        let mut gatherings = self.shared.holds.gatherings.0.iter();
+        gatherings.any(|gathering| gathering.queue == self.id && !gathering.only_counts)
     }
 
     /// Returns where the catalog places the queue.
@@ -75,6 +82,7 @@ impl Lanes {
         command: u64,
         queue: QueueId,
         id: u64,
+        only_counts: bool,
     ) {
         self.end_gathering(host.cx, queue, id);
 
@@ -95,6 +103,7 @@ impl Lanes {
             id,
             began_ms: host.cx.now.mono_ms(),
             command: Some(command),
+            only_counts,
         });
         self.at(host, queue, |queue_lanes, _| queue_lanes.begin_gathering());
     }

@@ -87,7 +87,9 @@ impl Borrowing {
             self.is_unclaimed = report.hands_over;
             if !report.hands_over {
                 let is_leaving = visit.env.shared.draining || visit.env.shared.shutdown.has_begun();
-                if is_unattended || report.recalls || is_leaving {
+                let is_recalled = report.recalls
+                    || (report.recall != 0 && (demand.credit == 0 || demand.unwanted > 0));
+                if is_unattended || is_recalled || is_leaving {
                     self.is_returning = true;
                 } else if report.has_takers && visit.env.ready() > 0 {
                     // A message of a group never goes stale, because only the group's consumer may

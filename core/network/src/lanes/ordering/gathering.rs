@@ -3,16 +3,17 @@
 //! A consumer that leaves one node and attaches at another is faster than the messages that it left
 //! behind. So the home serves a node with new consumers, a poll or a command only after a *recall*:
 //!
-//! 1. The home sends each borrower a new number, and lends it nothing more.
-//! 2. The borrower begins to return its messages, and echoes the number.
+//! 1. The home sends each borrower a new number. For a command, it sends that to all nodes.
+//! 2. The node returns the messages that its consumers cannot take now. It echoes the number once the home
+//!    has the new messages that were waiting there.
 //! 3. It reports that it has stopped returning, once the home has stored them all.
 
 use super::Visit;
 use super::loans::Loans;
-use crate::lanes::pairing::Pairing;
 use crate::lanes::restrictions::Flow;
 use packhorse_engine::context::Context;
-use packhorse_model::BrokerId;
+use packhorse_engine::mail::SessionRef;
+use packhorse_model::{BrokerId, Sequence};
 use packhorse_queue::Serving;
 
 /// How long a command waits for the messages that other nodes are taking from producers.
@@ -79,14 +80,14 @@ impl Gathering {
         if may_have_lent && visit.gate.serving == Serving::All {
             visit.gate.serving = Serving::Paused;
         }
+        let stops_all = self.command.is_some() && visit.env.is_lending_stopped();
         for pairing in visit.nodes_mut() {
-            let is_waiting = self.waiting.contains(&pairing.session.peer());
-            if (is_waiting || self.command.is_some()) && pairing.restrictions.flow != Flow::Bypassed
-            {
+            let must_wait = stops_all || self.waiting.contains(&pairing.session.peer());
+            if must_wait && pairing.restrictions.flow != Flow::Bypassed {
                 pairing.restrictions.flow = Flow::Withheld;
             }
         }
-        !self.waiting.is_empty() || self.command.is_some()
+        stops_all || !self.waiting.is_empty()
     }
 
     /// Forgets the nodes whose consumers have left, and begins a recall for those that have new ones or
@@ -129,7 +130,6 @@ impl Gathering {
                 began_ms: visit.env.now_ms(),
                 state: Gathered::Pending,
             });
-            visit.nodes_mut().for_each(Pairing::ask);
         }
         if self.command.is_some() && !visit.env.is_gathering() {
             self.command = None;
@@ -149,19 +149,12 @@ impl Gathering {
 
             let report = visit.latest_report(node);
             let has_finished = report.recalled == self.recall && !report.returns;
-            if has_finished && self.command.is_none() {
-                continue;
-            }
-            for restrictions in visit.restrictions_for(node) {
-                restrictions.report.recalls = true;
-                restrictions.report.recall = self.recall;
-                if restrictions.flow != Flow::Bypassed {
-                    restrictions.flow = Flow::Withheld;
-                }
-            }
-
             if has_finished {
                 continue;
+            }
+
+            for restrictions in visit.restrictions_for(node) {
+                restrictions.report.recall = self.recall;
             }
             if visit.node(node).is_none() || is_silent(visit.env.cx, node) {
                 // Only a sole consumer could tell that later messages overtake those on that node.
@@ -178,31 +171,73 @@ impl Gathering {
         if may_serve {
             self.served.append(&mut self.waiting);
         }
-        if let Some(command) = &mut self.command
-            && command.state != Gathered::Done
-        {
-            let awaits_arrivals = state == Gathered::Done
-                && expects_arrivals(visit)
-                && !visit.env.has_reached(command.began_ms + ARRIVALS_MS);
-            command.state = if awaits_arrivals {
-                Gathered::Pending
-            } else {
-                state
-            };
+        let Some(command) = &mut self.command else {
+            return;
+        };
+        if command.state == Gathered::Done {
+            return;
         }
+
+        // A command also sees the messages that other nodes have taken without a confirm.
+        let mut expects_arrivals = false;
+        let cx = &*visit.env.cx;
+        for pairing in &mut visit.queue_lanes.pairings {
+            if pairing
+                .latest_report()
+                .is_some_and(|report| report.recalled != self.recall)
+                && !is_silent(cx, pairing.session.peer())
+            {
+                pairing.restrictions.report.recall = self.recall;
+                expects_arrivals = true;
+            }
+        }
+        let must_wait = expects_arrivals && !visit.env.has_reached(command.began_ms + ARRIVALS_MS);
+        command.state = match state {
+            Gathered::Done if must_wait => Gathered::Pending,
+            state => state,
+        };
     }
 }
 
-/// Returns whether other nodes may have messages that the queue has room for.
-fn expects_arrivals(visit: &Visit<'_, '_>) -> bool {
-    let Some(queue) = visit.env.queue() else {
-        return false;
-    };
-    let may_send = |from: &Pairing| {
-        !is_silent(visit.env.cx, from.session.peer())
-            && (!from.has_answered() || from.remote.supply > 0)
-    };
-    queue.entries().has_unflushed() || (queue.share(1, 1).is_some() && visit.nodes().any(may_send))
+/// The part of another node in the recalls of its home.
+#[derive(Debug, Default)]
+pub(super) struct RecallAnswer {
+    /// The session and number of the latest recall, and the queue's next sequence number at its arrival.
+    latest: Option<(SessionRef, u64, Sequence)>,
+    is_answered: bool,
+}
+
+impl RecallAnswer {
+    /// Echoes the latest recall once the messages before it have reached the home, or cannot go there now.
+    pub(super) fn answer(&mut self, visit: &mut Visit<'_, '_>, home: BrokerId) {
+        let (Some(to), Some(queue)) = (visit.node(home), visit.env.queue()) else {
+            return;
+        };
+        let session = to.session.id;
+        let asked = visit.latest_report(home).recall;
+        if asked != 0
+            && self
+                .latest
+                .is_none_or(|(on, number, _)| (on, number) != (session, asked))
+        {
+            self.latest = Some((session, asked, queue.entries().next_sequence()));
+            self.is_answered = false;
+        }
+        let Some((_, number, below)) = self.latest.filter(|(on, ..)| *on == session) else {
+            return;
+        };
+
+        let lanes = &visit.queue_lanes;
+        self.is_answered = self.is_answered
+            || to.restrictions.flow != Flow::Pushed
+            || lanes.obstacle(visit.env, to).is_some()
+            || !lanes.unconfirmed.has_unsent_below(queue, home, below);
+        if self.is_answered {
+            for restrictions in visit.restrictions_for(home) {
+                restrictions.report.recalled = number;
+            }
+        }
+    }
 }
 
 pub(super) fn is_silent(cx: &Context, node: BrokerId) -> bool {
