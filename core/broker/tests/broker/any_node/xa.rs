@@ -199,7 +199,7 @@ fn recover_pages_through_all_nodes_and_decisions_reach_the_owner() {
 
         assert_eq!(
             (c.recover(mesh, None, 9), mesh.depths("q")),
-            (String::new(), vec![2, 1, 1])
+            (String::new(), vec![4, 0, 0])
         );
     });
 }

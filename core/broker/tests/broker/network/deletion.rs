@@ -114,6 +114,7 @@ fn decide(mesh: &mut Mesh, node: usize, decision: &Request<'_>) {
 #[test]
 fn a_queue_and_its_bindings_go_together_or_not_at_all() {
     clusters(|mesh| {
+        mesh.spread();
         run(mesh, A, "queue q x-max-length=50; bind amq.direct q k");
         run(mesh, B, "send amq.direct k old");
 
@@ -199,6 +200,7 @@ fn what_a_node_confirms_without_knowing_of_the_deletion_becomes_dead_letters() {
 #[test]
 fn an_earlier_outage_does_not_turn_deleted_messages_into_dead_letters() {
     clusters(|mesh| {
+        mesh.spread();
         mesh.execute(A, declaration("q", ""));
         isolate(mesh, C);
         mesh[C].fill("q", 0..3);
@@ -317,6 +319,7 @@ fn only_a_node_that_lacks_an_acknowledged_change_is_behind() {
 #[test]
 fn a_provisional_queue_does_not_pass_to_the_successor_of_its_virtual_host() {
     clusters(|mesh| {
+        mesh.spread();
         mesh.execute(A, put_host("shop", None));
         mesh.muted.push(C);
         mesh.run();
@@ -471,6 +474,7 @@ fn either_a_conditional_deletion_or_a_racing_commit_fails() {
 #[test]
 fn a_deletion_that_one_node_must_refuse_changes_nothing_on_the_others() {
     clusters(|mesh| {
+        mesh.spread();
         run(mesh, A, "queue q; bind amq.direct q k; send - q x");
         prepare(mesh, B);
 
@@ -568,6 +572,7 @@ fn no_message_becomes_a_dead_letter_while_the_log_decides_on_an_empty_queue() {
 
     let small_memory = |_, config: &mut packhorse_broker::Config| config.memory_bytes = 1 << 20;
     mesh(1, 3, small_memory, |mesh| {
+        mesh.spread();
         for node in [A, B] {
             mesh.join(node, "main", "secret");
         }
@@ -683,6 +688,7 @@ fn delete_slowly(mesh: &mut Mesh, deletion: Command, meanwhile: impl Fn(&mut Mes
 #[test]
 fn a_forced_deletion_counts_what_it_has_removed() {
     clusters(|mesh| {
+        mesh.spread();
         mesh.execute(A, declaration("q", ""));
         mesh[C].fill("q", 0..2);
         let deletion = Command::QueueDelete {
@@ -704,6 +710,7 @@ fn a_forced_deletion_counts_what_it_has_removed() {
 #[test]
 fn a_forced_deletion_of_a_topic_counts_what_its_subscriptions_had() {
     clusters(|mesh| {
+        mesh.spread();
         DURABLE.take_at(mesh, A, "a");
         DURABLE.take_at(mesh, B, "b");
         mesh[C].fill(TOPIC, [0]);

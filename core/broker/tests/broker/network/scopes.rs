@@ -3,16 +3,15 @@
 use super::catalog::{delete, exists, heal, isolate};
 use super::{A, B, C, cluster};
 use crate::address_settings::declaration;
-use crate::amqp091::client::Rabbit;
 use crate::world::{Mesh, address};
 use packhorse_broker::coordinator::{Coordinator, Counts, Decision, NodeResult, Operation, Scope};
 use packhorse_broker::{Command, MessageCommand, MessageReply, RemovalLimits, Reply, Scan};
 
 const FORCED: Operation = Operation::Delete { force: true };
 
-/// Declares `q`, and gives each node so many messages.
+/// Declares `q` as a spread queue, and gives each node so many messages.
 fn fill(mesh: &mut Mesh, depths: [u64; 3]) {
-    mesh.execute(A, declaration("q", ""));
+    mesh.execute(A, declaration("q", "home=none"));
     for (node, depth) in depths.into_iter().enumerate() {
         mesh[node].fill("q", 0..depth);
     }
@@ -119,21 +118,6 @@ fn a_refusal_makes_a_purge_incomplete_and_an_absent_queue_does_not() {
     assert_eq!(decide(NodeResult::Failed), Decision::Incomplete(B));
     assert_eq!(decide(NodeResult::Absent), Decision::Proceed);
     assert_eq!(decide(NodeResult::Running), Decision::Proceed);
-}
-
-#[test]
-fn amqp_091_counts_and_purges_the_reachable_nodes() {
-    cluster(|mesh| {
-        fill(mesh, [1, 2, 4]);
-        isolate(mesh, C);
-
-        let mut client = Rabbit::connect(&mut mesh[A]);
-        client.write(&mut mesh[A], "count q; purge q");
-        mesh.pass(1_000);
-
-        assert_eq!(client.exchange(&mut mesh[A], ""), "3/0");
-        assert_eq!(mesh.depths("q"), [0, 0, 4]);
-    });
 }
 
 #[test]

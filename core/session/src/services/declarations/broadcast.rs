@@ -166,7 +166,7 @@ impl Broadcast {
     }
 
     /// Returns the queue's home, if it may have messages and has not answered.
-    pub(super) fn missing_home(&self) -> Option<BrokerId> {
+    fn missing_home(&self) -> Option<BrokerId> {
         if self.home().is_some() {
             return None;
         }
@@ -192,6 +192,11 @@ impl Broadcast {
             match placement {
                 Placement::Incomplete { borrower } => return Some(borrower.unwrap_or(node)),
                 Placement::Spread => needs_all = true,
+                // The queue has got its home during the count.
+                Placement::Named { home, .. }
+                    if self
+                        .placements()
+                        .any(|answer| answer == (home, Placement::Homeless)) => {}
                 // The home is changing nodes, so its messages can be anywhere.
                 Placement::Named { home, .. } => needs_all |= self.has_answered(home),
                 Placement::Homeless | Placement::Gathered => {}

@@ -268,9 +268,9 @@ impl Task {
         broker: &mut Broker<'_>,
         leases: &mut Leases,
     ) -> Result<Step, Error> {
-        // An application that starts must be able to declare a queue that it can use.
+        // An application that starts must be able to declare its queue, and then waits for the home.
         let missing_node = match self.request.action {
-            QueueAction::Declare(..) => self.broadcast.missing_home(),
+            QueueAction::Declare(..) => None,
             _ => self.broadcast.missing_node(),
         };
         if let Some(node) = missing_node {

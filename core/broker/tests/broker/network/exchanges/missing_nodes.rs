@@ -21,7 +21,7 @@ fn requests_fail_without_the_home() {
         for request in NEED_ALL_MESSAGES {
             run(mesh, A, request, "320");
         }
-        run(mesh, A, "queue q", "320");
+        run(mesh, A, "queue q", "");
 
         heal(mesh);
         run(mesh, A, "count q", "2/0");
@@ -37,6 +37,7 @@ fn requests_fail_without_a_borrower_but_a_declaration_succeeds() {
         let mut worker = Client::connect(mesh, C);
         worker.expect(mesh, "qos 1; consume q", "x");
         isolate(mesh, C);
+        mesh.pass(10_000);
 
         let before = mesh.depths("q");
         for request in NEED_ALL_MESSAGES {
@@ -68,6 +69,7 @@ fn requests_about_a_spread_queue_need_all_nodes() {
         run(mesh, B, "send - q x", "");
         run(mesh, C, "send - q y", "");
         isolate(mesh, C);
+        mesh.pass(10_000);
 
         for request in NEED_ALL_MESSAGES {
             run(mesh, A, request, "320");

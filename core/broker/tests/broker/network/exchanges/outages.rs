@@ -249,6 +249,7 @@ fn a_node_that_is_cut_off_serves_what_it_knows_and_changes_nothing() {
     const DECLARE: &str = "exchange e direct; queue q +auto-delete; bind e q k";
 
     cluster(|mesh| {
+        mesh.spread();
         run(mesh, A, DECLARE, "");
         mesh.execute(A, rule("q + copy"));
         isolate(mesh, C);
@@ -450,6 +451,7 @@ fn a_node_that_is_cut_off_confirms_nothing_that_a_rule_takes_from_or_to_a_topic(
 #[test]
 fn an_election_drops_no_unconfirmed_message_even_if_its_sender_hangs_up() {
     cluster(|mesh| {
+        mesh.spread();
         run(mesh, A, "queue q; bind amq.fanout q -", "");
         let [mut staying, mut leaving] = [B, C].map(|node| Client::connect(mesh, node));
         mesh.without_log = vec![A, B, C];
