@@ -445,7 +445,7 @@ impl Transactions {
                     let is_commit = true;
                     queues
                         .remote_homes_mut()
-                        .hold_for_all(cx, &forwarding, is_commit, reply);
+                        .hold_for_all(cx, &forwarding, is_commit, vec![reply]);
                     forwarding.clear();
                 }
                 Effect::Reply { to, reply } => cx.outbox.answer_txn(TxnAnswer::Reply { to, reply }),

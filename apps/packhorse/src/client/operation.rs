@@ -15,7 +15,7 @@ use crate::output::meter::Meter;
 use crate::output::nodes::print_affected_nodes;
 use crate::{CommandResult, End};
 use packhorse_api::messages::BulkArguments;
-use packhorse_api::nodes::{CLUSTER, NODE};
+use packhorse_api::nodes::{CLUSTER, NODE, split_id};
 use packhorse_api::operations::{Operation, OperationKind, OperationState};
 use packhorse_model::SortedSet;
 use signal_hook::consts::{SIGINT, SIGTERM};
@@ -87,7 +87,9 @@ impl Goal {
         let mut named = SortedSet::new();
         if !has_condition {
             for sequence in arguments.sequences.into_iter().flatten() {
-                named.extend(sequence.into_text().parse::<u64>());
+                let text = sequence.into_text();
+                let (number, node) = split_id(&text).unwrap_or((&text, ""));
+                named.extend(number.parse::<u64>().map(|number| (number, node.to_owned())));
             }
         }
         Goal {

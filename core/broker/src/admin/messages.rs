@@ -83,11 +83,13 @@ impl Executor<'_> {
                 ))))
             }
             MessageCommand::Gather(gathering) => {
+                // Keeping messages from consumers is like a pause.
+                let only_counts = self.need(user, Right::Manage, &name).is_err();
                 self.cx.outbox.post(Body::Lanes(LanesMail::Gather {
                     command: id,
                     queue,
                     id: gathering,
-                    only_counts: false,
+                    only_counts,
                 }));
                 Ok(None)
             }

@@ -306,6 +306,7 @@ impl Publisher<'_> {
                 "the queue has seen its id before".to_string(),
             ),
             Known::Stored => {
+                self.driver.remote_homes.note_repetition(&self.driver.slots[slot]);
                 cx.record_notice(
                     Some(self.driver.slots[slot].name()),
                     Notice::Duplicate,
@@ -372,7 +373,7 @@ impl Publisher<'_> {
         let queue = &self.driver.slots[slot];
         let stated = || stored_duplicate_id(&message.head, message.payload.bytes()?);
         transaction_of(message).is_none()
-            && Gate::of(queue).is_some_and(|gate| gate.home_checks_ids)
+            && Gate::of(queue).is_some_and(|gate| gate.home_checks_sends)
             && !self.unchecked_ids.covers(queue.id(), &message.head)
             && stated() == Some(id)
     }

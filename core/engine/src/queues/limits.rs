@@ -214,7 +214,7 @@ fn is_checked_by_home(queue: &Queue, message: &Message<'_>, finality: Finality) 
         return false;
     };
     finality == Finality::Refusable
-        && Gate::follows(queue.indexed())
+        && Gate::of(queue).is_some_and(|gate| gate.home_checks_sends)
         && RefusableSender::of(queue, from, confirm, message.pacing).is_some()
 }
 

@@ -33,7 +33,7 @@ pub enum HeldReply {
         /// The number of messages.
         count: u64,
     },
-    /// Waits for all messages that are in the queue now. None of them can be refused any more.
+    /// Waits for all messages that are in the queue now.
     AfterAll(Due),
     /// No reply, but the note that a transaction has committed messages. They do not wait for capacity.
     Committed,
@@ -78,12 +78,12 @@ impl RefusableSender {
     }
 }
 
-/// A reply that waits for the homes of several queues.
+/// Replies that wait for the homes of several queues.
 #[derive(Debug)]
 struct SharedReply {
     missing: usize,
     stored_by: Ticket,
-    reply: Due,
+    replies: Vec<Due>,
 }
 
 /// A reply that waits for a topic to pass its messages on.
@@ -106,6 +106,8 @@ pub struct RemoteHomes {
     topic_replies: Vec<TopicReply>,
     shared_replies: SortedMap<u64, SharedReply>,
     next_shared: u64,
+    /// For each queue, its next sequence number when a message last had a known identity.
+    repeated_below: SortedMap<QueueId, Sequence>,
 }
 
 impl RemoteHomes {
@@ -126,7 +128,22 @@ impl RemoteHomes {
             self.queues.insert(queue);
         } else {
             self.queues.remove(&queue);
+            self.repeated_below.remove(&queue);
         }
+    }
+
+    /// Notes that a message has the identity of one that `queue` has taken before.
+    pub(super) fn note_repetition(&mut self, queue: &Queue) {
+        if self.contains(queue.id()) {
+            let next_sequence = queue.entries().next_sequence();
+            self.repeated_below.insert(queue.id(), next_sequence);
+        }
+    }
+
+    /// Returns the sequence number below which a message may be the original of a duplicate. The home must
+    /// not refuse such a message, because the duplicate's confirm or commit relies on it.
+    pub fn repeated_below(&self, queue: QueueId) -> Sequence {
+        self.repeated_below.get(&queue).copied().unwrap_or(0)
     }
 
     /// As [`RemoteHomes::set`], on all shards. This shard must own the queue.
@@ -160,10 +177,10 @@ impl RemoteHomes {
         cx: &mut Context,
         queues: &[QueueId],
         is_commit: bool,
-        reply: Due,
+        replies: Vec<Due>,
     ) {
         if queues.is_empty() {
-            return cx.when_durable(reply);
+            return replies.into_iter().for_each(|reply| cx.when_durable(reply));
         }
 
         let number = self.next_shared;
@@ -171,7 +188,7 @@ impl RemoteHomes {
         let shared = SharedReply {
             missing: queues.len(),
             stored_by: cx.storage.last_written(),
-            reply,
+            replies,
         };
         self.shared_replies.insert(number, shared);
 
@@ -195,7 +212,9 @@ impl RemoteHomes {
         if shared.missing == 0
             && let Some(shared) = self.shared_replies.remove(&number)
         {
-            cx.send_once_stored(shared.stored_by, shared.reply);
+            for reply in shared.replies {
+                cx.send_once_stored(shared.stored_by, reply);
+            }
         }
     }
 
@@ -302,7 +321,13 @@ impl Driver {
 
     /// Makes the replies whose topics have passed their messages on wait for the subscriptions. The
     /// turn's copies must have been mailed to the other shards.
+    #[inline]
     pub(super) fn pass_on_topic_replies(&mut self, cx: &mut Context) {
+        if self.remote_homes.topic_replies.is_empty() {
+            return;
+        }
+
+        let mut passed = SortedMap::<usize, Vec<Due>>::new();
         for mut held in std::mem::take(&mut self.remote_homes.topic_replies) {
             let Some(slot) = self.slots.find(held.topic) else {
                 cx.when_durable(held.reply);
@@ -311,13 +336,18 @@ impl Driver {
 
             let topic = &self.slots[slot];
             let below = *held.below.get_or_insert(topic.entries().next_sequence());
-            if topic.indexed().has_any_between(0, below) {
+            let drawn = topic.transactions().first_drawn();
+            if topic.indexed().has_any_between(0, below) || drawn.is_some_and(|first| first < below) {
                 self.remote_homes.topic_replies.push(held);
             } else {
-                let targets = Vec::from_iter(self.remote_targets(slot));
-                self.remote_homes
-                    .hold_for_all(cx, &targets, false, held.reply);
+                passed.entry(slot).or_default().push(held.reply);
             }
+        }
+
+        for (slot, replies) in passed {
+            let targets = Vec::from_iter(self.remote_targets(slot));
+            let is_commit = false;
+            self.remote_homes.hold_for_all(cx, &targets, is_commit, replies);
         }
     }
 }

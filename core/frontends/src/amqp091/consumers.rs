@@ -392,8 +392,9 @@ impl Consumers {
                 link: shared.session.peer.origin,
                 tag: 0,
             };
-            subscriber.pump.consumer.await_arrivals(broker, receipt);
-            return shared.retry_after(Wait::Answers(1));
+            if subscriber.pump.consumer.await_arrivals(broker, receipt) {
+                return shared.retry_after(Wait::Answers(1));
+            }
         }
         Ok(())
     }

@@ -33,7 +33,7 @@ use packhorse_engine::context::Context;
 use packhorse_engine::mail::{HomeChange, HomeRecord, HomeTenure, HomesMail, REGISTRY, SessionRef};
 use packhorse_engine::queues::needs_home;
 use packhorse_lane::wire::OrderReport;
-use packhorse_model::{AUTO_HOME, BrokerId, NO_HOME, OnFull, QueueId, QueueKind};
+use packhorse_model::{AUTO_HOME, BrokerId, NO_HOME, OnFull, QueueId, QueueKind, Sequence};
 use packhorse_queue::{Borrowed, Gate, Queue, Serving, Sparing};
 use tenure::Tenure;
 
@@ -70,6 +70,8 @@ pub(super) struct OrderState {
     owes_ids: bool,
     /// This node has applied for the home or agreed to take it over, and may be about to get it.
     expects_home: bool,
+    /// The queue's next sequence number when this node was asked to take the home over.
+    takeover_below: Option<Sequence>,
     /// The queue has borrowed messages that a connected lender would take back.
     can_return: bool,
 }
@@ -222,7 +224,7 @@ impl Visit<'_, '_> {
 
         self.gate.home = Some(home);
         self.gate.only_from = Some(home);
-        self.gate.home_checks_ids = heard.is_home && !heard.hands_over && !self.is_bridged();
+        self.gate.home_checks_sends = heard.is_home && !heard.hands_over && !self.is_bridged();
         self.gate.serving = if heard.hands_over && heard.recalls {
             Serving::Paused
         } else if *is_exclusive {
@@ -355,6 +357,11 @@ impl OrderState {
 
                 self.borrowings.return_messages(visit, home);
                 self.recall.answer(visit, home);
+                if self.expects_home {
+                    self.delay_takeover(visit, home);
+                } else {
+                    self.takeover_below = None;
+                }
                 if self.owes_ids && duplicate_ids::try_export(visit, home) {
                     self.owes_ids = false;
                 }
@@ -374,6 +381,22 @@ impl OrderState {
                 if matches!(self.role, Role::NoHome) {
                     self.request_home(visit, own);
                 }
+            }
+        }
+    }
+
+    /// Agrees to become the home only when the present one has checked the messages that this node had
+    /// taken by then, as long as it accepts them. Otherwise nobody would check their ids.
+    fn delay_takeover(&mut self, visit: &mut Visit<'_, '_>, home: BrokerId) {
+        let (Some(to), Some(queue)) = (visit.node(home), visit.env.queue()) else {
+            return;
+        };
+        let below = *self.takeover_below.get_or_insert(queue.entries().next_sequence());
+        let lanes = &visit.queue_lanes;
+        let is_accepted = lanes.credit_to(to) + lanes.moving_to(home).unwrap_or(0) > 0;
+        if is_accepted && lanes.unconfirmed.has_unsent_below(queue, home, below) {
+            for restrictions in visit.restrictions_for(home) {
+                restrictions.report.takes_over = false;
             }
         }
     }

@@ -36,6 +36,8 @@ struct Refusable {
     number: u64,
     sequence: Sequence,
     length: u64,
+    /// The home may take the message although it is full, because it is a duplicate or is delayed.
+    may_be_exempt: bool,
 }
 
 #[derive(Debug)]
@@ -415,10 +417,15 @@ impl Outgoing {
         };
 
         for sent in self.refusable.split_off(first) {
-            let Some(send) = unconfirmed.send_of(sent.sequence) else {
+            let Some(send) = unconfirmed.send_of(env, sent.sequence) else {
                 continue;
             };
-            if send.sender.is_none() || sent.length < min_length {
+            if send.sender.is_none() {
+                continue;
+            }
+            if sent.number > number && (sent.may_be_exempt || sent.length < min_length) {
+                // Each refusal wastes the messages behind it, so these go one at a time.
+                self.refused = Some(MessageRefusal::Busy);
                 continue;
             }
 

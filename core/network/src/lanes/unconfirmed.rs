@@ -26,8 +26,6 @@ pub(super) struct Unconfirmed {
     refused: SortedSet<Sequence>,
     /// All messages with a lower sequence number have reached the home, or need not go there.
     floor: Sequence,
-    /// A reply relies on the messages below this sequence number, so the home must not refuse them.
-    relied_on_below: Sequence,
     /// The messages below this sequence number were committed, or stored before the queue had this home.
     accepted_below: Sequence,
     /// The sequence number after the latest committed message.
@@ -87,13 +85,9 @@ impl Unconfirmed {
             HeldReply::Confirms {
                 sequence, count, ..
             } => sequence + count,
-            HeldReply::AfterAll(_) => {
-                self.relied_on_below = next_sequence;
-                next_sequence
-            }
+            HeldReply::AfterAll(_) => next_sequence,
             HeldReply::Committed => {
                 self.committed_below = next_sequence;
-                self.relied_on_below = next_sequence;
                 // A queue that drops its oldest has room for any commit.
                 if queue.is_some_and(|queue| !queue.capacity().drops_oldest()) {
                     self.accepted_below = next_sequence;
@@ -127,7 +121,11 @@ impl Unconfirmed {
 
     /// Notes that the messages now in the queue may have been confirmed without its home.
     pub(super) fn accept_all(&mut self, queue: &Queue) {
-        self.accepted_below = queue.entries().next_sequence();
+        let first_waiting = self.waiters.iter().find_map(|waiter| match waiter.reply {
+            HeldReply::Confirms { sequence, .. } => Some(sequence),
+            _ => None,
+        });
+        self.accepted_below = first_waiting.unwrap_or(queue.entries().next_sequence());
     }
 
     /// Returns the sequence number below which no limit of the home may hold messages up or make room for
@@ -149,13 +147,13 @@ impl Unconfirmed {
 
     /// Returns what the home must check about a message.
     #[inline]
-    pub(super) fn send_of(&self, sequence: Sequence) -> Option<ForwardedSend> {
+    pub(super) fn send_of(&self, env: &Env<'_>, sequence: Sequence) -> Option<ForwardedSend> {
         let at = self
             .sends
             .binary_search_by_key(&sequence, |send| send.sequence)
             .ok()?;
         let mut send = self.sends[at];
-        if sequence < self.relied_on_below {
+        if sequence < env.queues.remote_homes().repeated_below(env.id) {
             send.sender = None;
         }
         Some(send)
@@ -178,10 +176,15 @@ impl Unconfirmed {
 
         let unsent = first_unsent(queue, self.floor, home);
         let unsent = unsent.unwrap_or(queue.entries().next_sequence());
-        // A commit in progress may still add entries, which the next search must find.
+        // A commit in progress may still add entries.
         let drawn = queue.transactions().first_drawn();
-        self.floor = drawn.map_or(unsent, |drawn| drawn.min(unsent));
-        self.release(env.cx, unsent);
+        let floor = drawn.map_or(unsent, |drawn| drawn.min(unsent));
+        if self.floor < self.accepted_below && floor >= self.accepted_below {
+            // This visit has held back the later messages.
+            env.revisit();
+        }
+        self.floor = floor;
+        self.release(env.cx, floor);
     }
 
     /// Releases all replies, because there is no home to wait for.
@@ -255,10 +258,12 @@ fn send_confirms(
 fn first_unsent(queue: &Queue, from: Sequence, home: Option<BrokerId>) -> Option<Sequence> {
     let is_lent = |origin: Origin| home.is_some() && Origin::lender(&origin.route) == home;
     let waiting = queue.indexed().entries(from).filter(|entry| {
-        matches!(
-            entry.state,
-            State::Staged | State::Scheduled | State::Available | State::Moving
-        )
+        match entry.state {
+            State::Staged | State::Available | State::Moving => true,
+            // An entry without a due time is on its way to another queue.
+            State::Scheduled => queue.indexed().due_ms(entry.head.level(), entry.sequence).is_some(),
+            State::Acquired | State::Removing | State::Damaged | State::Gone => false,
+        }
     });
     let resident = waiting
         .map(|entry| entry.sequence)

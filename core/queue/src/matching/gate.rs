@@ -44,8 +44,8 @@ pub struct Gate {
     pub is_homed: bool,
     /// The home, if that is known.
     pub home: Option<BrokerId>,
-    /// Another node is the home and is not about to move, so it will check the ids of new messages.
-    pub home_checks_ids: bool,
+    /// Another node is the home, takes new messages and is not about to move. It checks their ids and limits.
+    pub home_checks_sends: bool,
     /// Which consumers get messages.
     pub serving: Serving,
     /// If set, consumers get only the messages that the named node or the home has lent.

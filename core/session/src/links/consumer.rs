@@ -214,9 +214,18 @@ impl Consumer {
     }
 
     /// Asks the queue to answer `receipt` once the messages have arrived that other nodes have for
-    /// this consumer's credit.
-    pub fn await_arrivals(&self, broker: &mut Broker<'_>, receipt: Receipt) {
-        broker.request(self.queue, Request::AwaitArrivals(self.id, receipt));
+    /// this consumer's credit, if the queue may end with the consumer. Returns whether it has asked.
+    ///
+    /// Any other queue keeps those messages, and a client may discard what arrives during its cancel.
+    pub fn await_arrivals(&self, broker: &mut Broker<'_>, receipt: Receipt) -> bool {
+        let topology = &*broker.topology;
+        let queue = topology.directory().by_id(self.queue);
+        let declared = queue.and_then(|queue| topology.exchanges().queues().get(queue.name.as_str()));
+        let must_wait = !broker.cx.members.others.is_empty() && declared.is_some_and(|queue| queue.auto_delete);
+        if must_wait {
+            broker.request(self.queue, Request::AwaitArrivals(self.id, receipt));
+        }
+        must_wait
     }
 
     /// Lets the next [`Consumer::pass_credit`] reach the queue.

@@ -18,14 +18,17 @@ const FREED_AGE_MS: u64 = u64::MAX;
 /// The local queue must be empty first. If an id arrived before its own message, the home would
 /// drop that message as a duplicate.
 pub(super) fn try_export(visit: &mut Visit<'_, '_>, home: BrokerId) -> bool {
-    let Some(to) = visit.node(home) else {
+    let is_empty = |queue: &Queue| !has_entries(queue) && !queue.has_backlog();
+    visit.env.queue().is_some_and(is_empty) && export(visit, home)
+}
+
+/// Sends the queue's duplicate ids to a node, if that is connected. Any of their messages that is still here
+/// must get there on loan, because those are not checked.
+pub(super) fn export(visit: &mut Visit<'_, '_>, node: BrokerId) -> bool {
+    let Some(to) = visit.node(node) else {
         return false;
     };
-    let is_empty = |queue: &Queue| !has_entries(queue) && !queue.has_backlog();
-    if to.latest_report().is_none()
-        || !to.is_same_generation()
-        || !visit.env.queue().is_some_and(is_empty)
-    {
+    if to.latest_report().is_none() || !to.is_same_generation() {
         return false;
     }
 

@@ -16,7 +16,7 @@ use packhorse_engine::mail::SessionRef;
 use packhorse_model::{BrokerId, Sequence};
 use packhorse_queue::Serving;
 
-/// How long a command waits for the messages that other nodes are taking from producers.
+/// How long a count waits for the messages that other nodes have for the home.
 const ARRIVALS_MS: u64 = 1_000;
 
 /// How far a queue's messages have been gathered for a command.
@@ -39,6 +39,9 @@ pub(super) struct Gathering {
     served: Vec<BrokerId>,
     /// The nodes that are served when the present recall ends.
     waiting: Vec<BrokerId>,
+    /// The nodes that have come during that recall, and wait for the next. If each began its own, a stream
+    /// of them would let none end.
+    latecomers: Vec<BrokerId>,
     /// The number of the latest recall.
     recall: u64,
     /// A command has begun since the last visit.
@@ -53,6 +56,14 @@ struct Command {
 }
 
 impl Gathering {
+    /// The numbers continue those of an earlier tenure, whose echo may still stand.
+    pub(super) fn new(now_ms: u64) -> Gathering {
+        Gathering {
+            recall: now_ms.saturating_mul(1_000),
+            ..Gathering::default()
+        }
+    }
+
     pub(super) fn begin_command(&mut self) {
         self.has_new_command = true;
     }
@@ -82,12 +93,12 @@ impl Gathering {
         }
         let stops_all = self.command.is_some() && visit.env.is_lending_stopped();
         for pairing in visit.nodes_mut() {
-            let must_wait = stops_all || self.waiting.contains(&pairing.session.peer());
+            let must_wait = stops_all || self.is_waiting(pairing.session.peer());
             if must_wait && pairing.restrictions.flow != Flow::Bypassed {
                 pairing.restrictions.flow = Flow::Withheld;
             }
         }
-        stops_all || !self.waiting.is_empty()
+        stops_all || !self.waiting.is_empty() || !self.latecomers.is_empty()
     }
 
     /// Forgets the nodes whose consumers have left, and begins a recall for those that have new ones or
@@ -102,6 +113,7 @@ impl Gathering {
         };
         self.served.retain(takes);
         self.waiting.retain(takes);
+        self.latecomers.retain(takes);
 
         if takes(&own) && !self.served.contains(&own) {
             self.add_waiting(own);
@@ -114,13 +126,21 @@ impl Gathering {
                 self.add_waiting(node);
             }
         }
+
+        if self.waiting.is_empty() && !self.latecomers.is_empty() {
+            std::mem::swap(&mut self.waiting, &mut self.latecomers);
+            self.recall += 1;
+        }
     }
 
     fn add_waiting(&mut self, node: BrokerId) {
-        if !self.waiting.contains(&node) {
-            self.waiting.push(node);
-            self.recall += 1;
+        if !self.is_waiting(node) {
+            self.latecomers.push(node);
         }
+    }
+
+    fn is_waiting(&self, node: BrokerId) -> bool {
+        self.waiting.contains(&node) || self.latecomers.contains(&node)
     }
 
     fn follow_commands(&mut self, visit: &mut Visit<'_, '_>) {
@@ -170,6 +190,9 @@ impl Gathering {
 
         if may_serve {
             self.served.append(&mut self.waiting);
+            if !self.latecomers.is_empty() {
+                visit.env.revisit();
+            }
         }
         let Some(command) = &mut self.command else {
             return;
@@ -191,7 +214,8 @@ impl Gathering {
                 expects_arrivals = true;
             }
         }
-        let must_wait = expects_arrivals && !visit.env.has_reached(command.began_ms + ARRIVALS_MS);
+        let must_wait = expects_arrivals
+            && (visit.env.is_lending_stopped() || !visit.env.has_reached(command.began_ms + ARRIVALS_MS));
         command.state = match state {
             Gathered::Done if must_wait => Gathered::Pending,
             state => state,

@@ -66,8 +66,6 @@ struct Handover {
     /// The backlog has moved, and this is the last step. Later messages are not confirmed here, and reach
     /// the successor afterwards as new ones.
     is_closed: bool,
-    /// The home moves only because it is idle, and the successor has clients.
-    follows_clients: bool,
 }
 
 /// Who is the home after this node.
@@ -91,6 +89,7 @@ impl Home {
         Home {
             holder,
             began_ms,
+            gathering: Gathering::new(began_ms),
             ..Home::default()
         }
     }
@@ -417,7 +416,6 @@ impl Home {
                         .handover
                         .map_or(next_sequence, |handover| handover.below),
                     is_closed: follows_clients || self.is_closed(),
-                    follows_clients,
                 })
             }
             _ => None,
@@ -425,10 +423,9 @@ impl Home {
 
         // The successor has the ids when it agrees, and so recognizes a resend that it takes after that.
         if let Some(handover) = self.handover
-            && handover.follows_clients
             && before != Some(handover.successor)
         {
-            duplicate_ids::try_export(visit, handover.successor);
+            duplicate_ids::export(visit, handover.successor);
         }
 
         if let Some(handover) = self.handover
@@ -532,6 +529,7 @@ impl Home {
         if !handover.is_closed && has_sent(handover.below) {
             handover.is_closed = true;
             handover.below = queue.entries().next_sequence();
+            duplicate_ids::export(visit, successor);
         }
         let below = handover.below;
 

@@ -289,24 +289,25 @@ impl Outgoing {
         // The target uses the stamp to deduct the time in transit from the time to live.
         let stamp_ms = (transfer.head.ttl_ms != 0).then(|| env.now_ms());
         let send = match rules.send_policy.scope {
-            Scope::NotLentBy(_) => unconfirmed.send_of(message.sequence),
+            Scope::NotLentBy(_) => unconfirmed.send_of(env, message.sequence),
             _ => None,
         };
         let body = match send {
             None => ToTarget::Transfer(transfer),
             Some(send) => {
+                let id = match send.identity {
+                    Some(Identity::Id(id)) => Some(id.0),
+                    Some(Identity::Number(_)) | None => None,
+                };
                 let is_refusable = send.sender.is_some();
                 if is_refusable {
                     self.refusable.push_back(Refusable {
                         number,
                         sequence: send.sequence,
                         length,
+                        may_be_exempt: id.is_some() || transfer.head.due_ms().is_some(),
                     });
                 }
-                let id = match send.identity {
-                    Some(Identity::Id(id)) => Some(id.0),
-                    Some(Identity::Number(_)) | None => None,
-                };
                 ToTarget::Send {
                     id,
                     is_refusable,

@@ -181,6 +181,12 @@ impl Broadcast {
             })
     }
 
+    /// Returns whether the queue's home has answered, but cannot reach a node that it has lent messages to.
+    pub(super) fn lacks_only_borrower(&self) -> bool {
+        self.placements()
+            .any(|(_, placement)| matches!(placement, Placement::Incomplete { borrower: Some(_) }))
+    }
+
     /// Returns a node without which the count of the whole queue is incomplete.
     pub(super) fn missing_node(&self) -> Option<BrokerId> {
         if self.home().is_some() {

@@ -271,6 +271,8 @@ impl Task {
         // An application that starts must be able to declare its queue, and then waits for the home.
         let missing_node = match self.request.action {
             QueueAction::Declare(..) => None,
+            // Lent messages are with consumers, and a count leaves those out.
+            QueueAction::Inspect if self.broadcast.lacks_only_borrower() => None,
             _ => self.broadcast.missing_node(),
         };
         if let Some(node) = missing_node {

@@ -30,7 +30,7 @@ fn requests_fail_without_the_home() {
 }
 
 #[test]
-fn requests_fail_without_a_borrower_but_a_declaration_succeeds() {
+fn removals_fail_without_a_borrower_but_declarations_succeed() {
     cluster(|mesh| {
         mesh.execute(A, declaration("q", "home=a"));
         run(mesh, A, "send - q x y", "");
@@ -40,10 +40,10 @@ fn requests_fail_without_a_borrower_but_a_declaration_succeeds() {
         mesh.pass(10_000);
 
         let before = mesh.depths("q");
-        for request in NEED_ALL_MESSAGES {
+        for request in &NEED_ALL_MESSAGES[1..] {
             run(mesh, B, request, "320");
         }
-        run(mesh, B, "queue q", "");
+        run(mesh, B, "queue q; count q", "1/0");
         assert_eq!(mesh.depths("q"), before);
     });
 }

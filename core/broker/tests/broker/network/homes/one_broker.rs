@@ -263,3 +263,37 @@ fn a_commit_that_only_consumes_lets_no_waiting_message_into_a_full_queue() {
         assert_eq!(mesh.depths("q")[A], 3);
     });
 }
+
+#[test]
+fn a_duplicate_behind_a_refused_message_is_confirmed() {
+    clusters(|mesh| {
+        declare(mesh, &[("max_messages", "1"), ("full", "reject"), ("home", "a")]);
+        send(mesh, C, "q", [identified(0, "first")]);
+
+        let (producer, link) = burst(mesh, B, 0..0);
+        mesh.pass(100);
+        mesh[B][producer].send(link, identified(1, "second").bytes());
+        let duplicate = mesh[B][producer].send(link, identified(2, "first").bytes());
+        mesh.pass(500);
+        assert_eq!(mesh[B][producer].confirmed(link), [duplicate]);
+        assert_eq!(mesh.consume(C, "q", 500), fresh([0]));
+    });
+}
+
+#[test]
+fn a_send_right_behind_a_commit_to_a_limited_queue_is_confirmed() {
+    clusters(|mesh| {
+        declare(mesh, &[("max_messages", "100"), ("home", "a")]);
+        fill(mesh, B, [0]);
+        let worker = Rabbit::connect(&mut mesh[B]);
+        let (producer, link) = burst(mesh, B, 0..0);
+        mesh.pass(100);
+
+        worker.write(&mut mesh[B], "transacted; send - q x y; commit");
+        mesh[B].run();
+        mesh[B][producer].send(link, Msg::new(1).bytes());
+        mesh[B].run();
+        mesh.run();
+        assert_eq!(mesh[B][producer].confirmed(link).len(), 1);
+    });
+}
