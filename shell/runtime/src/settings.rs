@@ -219,11 +219,11 @@ pub const SETTINGS: &[Setting] = settings! {
     "cluster.cert_file", Kind::Text, text(""), "Client certificate, for nodes whose listeners require one";
     "cluster.key_file", Kind::Text, text(""), "Key of cluster.cert_file";
     "cluster.rejoin", Kind::Text, text(""), "Lets a restored node rejoin from another machine or address; the alarm `restored` shows the value";
-    "cluster.redistribute", Kind::Flag, Value::Flag(true), "Send messages to consumers on other nodes";
-    "cluster.redistribution_delay_ms", Kind::Millis(0, DAY_MS), Value::Number(100), "How long a queue keeps its messages after its last local consumer has left";
+    "cluster.redistribute", Kind::Flag, Value::Flag(true), "Give queues a home, and send messages to consumers on other nodes";
+    "cluster.redistribution_delay_ms", Kind::Millis(0, DAY_MS), Value::Number(100), "How long a spread queue keeps its messages after its last local consumer has left; above 100, a home prefers its own consumers too";
     "cluster.core_failover", Kind::Flag, Value::Flag(true), "Tell Artemis Core clients the addresses of the other nodes, and any client those of a replica set's members; turn it off behind a balancer that ends TLS";
     "cluster.time_scale", Kind::Count(1, 10), Value::Number(1), "Factor for election timeouts, leases and the waits that depend on them; a change needs a restart";
-    "cluster.silent_node_grace_ms", Kind::Millis(0, DAY_MS), Value::Number(60_000), "How long exclusive, auto-delete and expiring queues wait for a node that has fallen silent and may have their consumers";
+    "cluster.silent_node_grace_ms", Kind::Millis(0, DAY_MS), Value::Number(60_000), "How long expiring messages and exclusive, auto-delete and expiring queues wait for a node that has fallen silent and may have their consumers";
     "cluster.allow_quorum_queues", Kind::Flag, Value::Flag(false), "Let journal nodes create quorum queues, although each message has only one copy";
     "lanes.return_delay_ms", Kind::Millis(0, DAY_MS), Value::Number(LaneOptions::default().return_delay_ms), "Time without a local consumer before messages may return to a broker that they came from";
     "lanes.max_bounces", Kind::Count(1, 200), Value::Number(LaneOptions::default().max_bounces.into()), "Transfers after which a message moves only to consumers that have stayed for a while";

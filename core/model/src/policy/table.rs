@@ -118,7 +118,7 @@ impl PolicySetting {
         "last_value_key", Property, last_value_key, optional(property), show_optional,
             "Keep only the newest waiting message for each value of this property";
         "home", Node, home, optional(property), show_optional,
-            "Node of the cluster that all messages pass through, or auto";
+            "Node of the cluster that keeps the messages, auto, or none to spread them";
         "prioritized", Flag, prioritized, parse, show,
             "Deliver messages with a higher priority first";
         "retroactive_messages", SmallCount, retroactive_messages, parse, show,
