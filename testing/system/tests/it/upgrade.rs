@@ -14,6 +14,8 @@ const IN_CLUSTER: [&str; 4] = [
 
 /// The journal formats of the fixtures. Version 0.2.0 wrote the first.
 const FORMATS: [u32; 6] = [7, 8, 9, 10, 11, 12];
+/// From this format on, the fixture's catalog has a paused queue.
+const FIRST_WITH_PAUSE: u32 = 12;
 
 fn unpack(format: u32) -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
@@ -59,13 +61,19 @@ fn check_definitions(broker: &Broker, dir: &Path) {
 }
 
 /// Checks the first start, which converts the catalog, and that later changes last.
-fn check_opens_whole(dir: &Path, flags: &[&str]) {
+fn check_opens_whole(format: u32, dir: &Path, flags: &[&str]) {
     let broker = Broker::start(dir, flags);
     check_definitions(&broker, dir);
     broker.kill();
 
     let broker = Broker::start(dir, flags);
     check_definitions(&broker, dir);
+    if format >= FIRST_WITH_PAUSE {
+        let shown = admin(&broker, "queue show audit --json");
+        let shown: serde_json::Value = serde_json::from_str(&shown).unwrap();
+        assert_eq!(shown["paused"], true, "{shown}");
+        admin(&broker, "queue resume audit");
+    }
     admin(&broker, "send orders second");
     admin(&broker, "forward delete copies");
     admin(&broker, "user remove ann");
@@ -92,13 +100,13 @@ fn a_node_opens_the_data_of_every_release() {
         let dir = unpack(format);
         // Without the file, the users can only come from the catalog.
         std::fs::remove_file(dir.path().join("data/users.toml")).unwrap();
-        check_opens_whole(dir.path(), &[ALONE, IN_CLUSTER].concat());
+        check_opens_whole(format, dir.path(), &[ALONE, IN_CLUSTER].concat());
     }
 }
 
 #[test]
 fn a_single_broker_opens_the_data_of_every_release() {
     for format in FORMATS {
-        check_opens_whole(unpack(format).path(), &ALONE);
+        check_opens_whole(format, unpack(format).path(), &ALONE);
     }
 }
