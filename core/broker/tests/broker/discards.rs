@@ -345,6 +345,7 @@ fn messages_for_a_subscription_that_ends_on_another_node_are_counted() {
     meshes(3, |mesh| {
         (0..3).for_each(|node| mesh.join(node, "main", "a secret of the cluster"));
         mesh.pass(1_000);
+        mesh.spread();
         DURABLE.take_at(mesh, 1, "a");
         mesh[0].fill(TOPIC, 0..3);
         mesh.pass(5_000);

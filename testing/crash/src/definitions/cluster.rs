@@ -238,7 +238,9 @@ impl Cluster {
     }
 
     pub(super) fn back_up(&self, index: usize) {
-        self.nodes[index].cli("backup saved");
+        let node = &self.nodes[index];
+        let name = node.dir.file_name().expect("named after the node");
+        node.cli(&format!("backup saved --node {}", name.display()));
     }
 
     /// Starts a wiped journal node on its backup.

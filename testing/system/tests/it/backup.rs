@@ -160,15 +160,25 @@ fn backup_from_mock(target: &Path, body: &str) -> (std::process::Child, TcpStrea
         .args(["--url", &listener.local_addr().unwrap().to_string()]);
     let child = command.stderr(Stdio::piped()).spawn().unwrap();
 
-    let (mut socket, _) = listener.accept().unwrap();
-    // The request ends with an empty line.
-    for line in BufReader::new(&socket).lines() {
-        if line.unwrap().is_empty() {
-            break;
+    let answer = |status: &str, body: &str| {
+        let (mut socket, _) = listener.accept().unwrap();
+        // The request ends with an empty line.
+        for line in BufReader::new(&socket).lines() {
+            if line.unwrap().is_empty() {
+                break;
+            }
         }
-    }
-    write!(socket, "HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n{body}").unwrap();
-    (child, socket)
+        write!(
+            socket,
+            "HTTP/1.1 {status}\r\nConnection: close\r\n\r\n{body}"
+        )
+        .unwrap();
+        socket
+    };
+
+    // The command first asks whether the broker is in a cluster.
+    answer("404 Not Found", "");
+    (child, answer("200 OK", body))
 }
 
 #[test]

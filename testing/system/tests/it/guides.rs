@@ -215,6 +215,11 @@ fn walk(page: &str) -> String {
         "the page must start and stop its brokers"
     );
 
+    // The files name other machines, so they need a secret that is not the example.
+    let secret = shell.environment.get_mut("PACKHORSE_CLUSTER__SECRET");
+    if let Some(secret) = secret {
+        *secret = "a secret of the cluster".into();
+    }
     for rest in page.split("```toml\n").skip(1) {
         let example = rest.split("```").next().unwrap();
         std::fs::write(dir.path().join("example.toml"), example).unwrap();

@@ -257,7 +257,10 @@ fn the_three_incidents_are_solved_from_another_node_and_a_lost_node_is_named() {
         "Node a was not searched",
     );
     has(&exits(1, &b, "queue replay orders --dry-run"), "node a");
-    has(&exits(1, &b, "queue replay orders"), "do not repeat it");
+    has(
+        &exits(1, &b, "queue replay orders"),
+        "carried out on no node",
+    );
     has(&exits(1, &b, "queue erase invoices --all"), "node a");
 }
 

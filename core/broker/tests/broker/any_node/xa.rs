@@ -227,6 +227,7 @@ fn pipelined_verbs_reach_an_unprepared_branch_in_order() {
 #[ignore = "needs an optimized build"]
 fn an_unreachable_node_gives_rmfail_and_does_not_delay_new_branches() {
     clusters(3, |mesh| {
+        mesh.spread();
         let [a, b, _] = managers(mesh);
         a.prepare(mesh, "1");
         isolate(mesh, A);

@@ -559,7 +559,7 @@ fn the_first_use_on_a_node_that_is_cut_off_makes_nobody_the_owner_of_anothers_qu
         Rabbit::connect_as(&mut mesh[B], "owner").write(&mut mesh[B], "queue q");
         early.expect(&mut mesh[C], "SEND destination:q|x", "");
         mesh.pass(1_000);
-        assert!(mesh[C].exists("q"));
+        assert!(!mesh[C].exists("q"), "the connection is paused");
 
         mesh.isolated.clear();
         mesh.pass(15_000);

@@ -140,6 +140,7 @@ fn a_change_is_acknowledged_when_every_reachable_node_has_stored_it() {
 fn a_node_that_is_cut_off_changes_nothing_but_creates_queues_on_first_use() {
     meshes(3, |mesh| {
         join(mesh);
+        mesh.spread();
         mesh.execute(A, declaration("old", "max_deliveries=2"));
         isolate(mesh, C);
         mesh.execute(A, declaration("used", "max_deliveries=2"));

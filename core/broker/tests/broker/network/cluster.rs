@@ -180,6 +180,7 @@ fn a_silent_node_delays_only_the_first_poll() {
 #[ignore = "needs an optimized build"]
 fn bouncing_messages_slow_down_and_raise_an_alarm_but_still_move() {
     clusters(|mesh| {
+        mesh.spread();
         mesh.fill(A, "q", 0..1);
         for node in [B, A].into_iter().cycle().take(30) {
             let c = mesh[node].client("flapping");

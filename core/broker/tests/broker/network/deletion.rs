@@ -160,7 +160,7 @@ fn a_late_node_dead_letters_the_deleted_generation_and_leaves_its_successor_alon
                 ),
                 ""
             );
-            assert_eq!(mesh.depths("q"), [1, 0, 1]);
+            assert_eq!(mesh.depths("q"), [2, 0, 0]);
         });
     }
 }
@@ -434,7 +434,7 @@ fn either_a_conditional_deletion_or_a_racing_send_fails() {
                 deletions += 1;
             } else {
                 // No node may still hold sends back.
-                mesh[C].fill("q", [turns]);
+                mesh.fill(C, "q", [turns]);
                 assert_eq!(delete(mesh, A, "q"), Reply::Deleted { messages: 2 });
             }
         }

@@ -249,7 +249,6 @@ fn later_messages_wait_for_those_on_a_node_that_is_down() {
     ] {
         clusters(|mesh| {
             declare(mesh, &[("home", home)]);
-            let owner = Consumer::new(mesh, B, address, 5);
             send(
                 mesh,
                 A,
@@ -262,6 +261,7 @@ fn later_messages_wait_for_those_on_a_node_that_is_down() {
                     }
                 }),
             );
+            let owner = Consumer::new(mesh, B, address, 5);
             mesh.pass(500);
             let next = Consumer::new(mesh, C, address, 99);
             assert_eq!(owner.numbers(mesh), [0, 1, 2, 3, 4]);

@@ -157,6 +157,7 @@ fn a_new_node_keeps_messages_for_the_subscriptions_of_a_node_that_is_down() {
     const D: usize = 3;
 
     meshes(4, |mesh| {
+        mesh.spread();
         join(mesh, A, &[]);
         join(mesh, B, &[A]);
         join(mesh, D, &[A]);
@@ -196,6 +197,7 @@ fn the_queue_of_a_virtual_topic_gets_copies_from_other_nodes_without_a_consumer(
         ));
 
         join(mesh, C, &[B]);
+        mesh.pass(10);
         [B, C]
             .into_iter()
             .for_each(|node| mesh.fill(node, "topic://VirtualTopic.T", [node as u64]));

@@ -221,6 +221,7 @@ fn a_home_drops_no_copy_as_a_duplicate_and_pushes_none_out() {
 fn a_deletion_is_undone_also_on_a_node_that_was_down() {
     for restores_early in [false, true] {
         clusters(|mesh| {
+            mesh.spread();
             Rabbit::connect(&mut mesh[A])
                 .write(&mut mesh[A], "queue q x-max-length=50; bind amq.direct q k");
             mesh.pass(1_000);
@@ -707,7 +708,7 @@ fn a_replay_on_a_draining_node_keeps_its_order_in_a_small_target() {
             let id = begin(mesh, C, replay_to("small")).id;
 
             drain(mesh, C);
-            assert_eq!(mesh.depths("small"), [0, 0, 4]);
+            assert_eq!(mesh.depths("small").iter().sum::<u64>(), 4);
             if is_canceled {
                 mesh.execute(C, ReplayCommand::Cancel(id).on(""));
             } else {

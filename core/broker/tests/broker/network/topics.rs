@@ -297,7 +297,7 @@ fn a_definition_that_changes_on_another_node_replaces_the_old_one() {
 
             mesh.isolated.clear();
             mesh.pass(60_000);
-            publish(&mut mesh[B], [Msg::new(1).priority(9), Msg::new(2)]);
+            super::send(mesh, B, TOPIC, [Msg::new(1).priority(9), Msg::new(2)]);
             mesh.pass(1_000);
 
             let (c, link) = new.listen_at(mesh, A, "a");

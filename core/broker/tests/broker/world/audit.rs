@@ -34,6 +34,11 @@ impl World {
             (0..self.pipes.len()).for_each(|pipe| self.cut_pipe(pipe, Lost::Eof));
             self.free_store();
 
+            // A node that loses its peers may just have asked for a home.
+            if self.table_sizes().get("requests to the log") > Some(&0) {
+                self.pass(60_000);
+            }
+
             let mut leaks = self.table_sizes();
             // Prepared branches outlive their connections.
             let in_doubt = matches!(self.ask_at(0, Command::Status), Reply::Shard(report) if report.transactions.0.in_doubt > 0);

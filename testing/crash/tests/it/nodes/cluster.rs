@@ -75,7 +75,7 @@ fn a_drained_node_can_be_removed() {
     b.until("the queue", || {
         b.get("queues/small?cluster=false")["name"] == "small"
     });
-    b.cli("queue update small --max-messages 5");
+    b.cli("queue update small --max-messages 5 --home none");
     assert_eq!(
         a.try_cli("cluster drain --timeout 100ms").status.code(),
         Some(1)

@@ -226,7 +226,7 @@ fn a_node_that_is_restored_from_a_backup_catches_up_and_votes_again() {
         nodes[1].start();
         await_health(&nodes);
 
-        nodes[1].cli("backup saved");
+        nodes[1].cli("backup saved --node b");
         assert!(!nodes[1].dir.join("saved/catalog").exists());
         create(&nodes[1], "after-backup");
 

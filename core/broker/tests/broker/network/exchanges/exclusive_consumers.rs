@@ -72,14 +72,14 @@ fn a_queue_is_free_as_soon_as_its_exclusive_consumer_has_ended() {
 fn an_exclusive_consumer_that_is_cut_off_is_closed_before_the_next_one_starts() {
     cluster(|mesh| {
         let [mut old, mut new] = [C, A].map(|node| Client::connect(mesh, node));
-        old.expect(mesh, "queue q; consume q +exclusive", "");
+        old.expect(mesh, "queue unused; queue q; consume q +exclusive", "");
 
         isolate(mesh, C);
-        new.write(mesh, "consume q +exclusive; count q");
+        new.write(mesh, "consume q +exclusive; count unused");
         mesh.pass(5_000);
         assert_eq!([old.read(mesh), new.read(mesh)], ["", ""]);
         mesh.pass(4_000);
-        assert_eq!([old.read(mesh), new.read(mesh)], ["320", "0/1"]);
+        assert_eq!([old.read(mesh), new.read(mesh)], ["320", "0/0"]);
 
         mesh.pass(5_000);
         run(mesh, C, EXCLUSIVE, "320");

@@ -1,6 +1,6 @@
 //! Which homes move when their node stops or fails.
 
-use super::{Consumer, EXCLUSIVE, declare, fill, heal, identified, isolate};
+use super::{Consumer, EXCLUSIVE, declare, fill, fill_unconfirmed, heal, identified, isolate};
 use crate::any_node::xa::{self, stop};
 use crate::matching::tagged;
 use crate::network::fairness::clusters;
@@ -10,6 +10,8 @@ use packhorse_broker::{Command, NetworkCommand};
 
 /// Longer than a node's lease and claims take to expire.
 const LEASE_MS: u64 = 10_000;
+/// Longer than an empty home takes to be leased.
+const IDLE_MS: u64 = 6_000;
 
 fn restart(mesh: &mut Mesh, node: usize) {
     mesh.crash(node);
@@ -86,11 +88,11 @@ fn an_empty_home_moves_after_a_crash() {
             let next = Consumer::new(mesh, B, EXCLUSIVE, 9);
             fill(mesh, producer, [0]);
             first.accept_all(mesh);
-            mesh.pass(1_000);
+            mesh.pass(IDLE_MS);
 
             isolate(mesh, A);
             mesh.crash(A);
-            fill(mesh, producer, [1, 2]);
+            fill_unconfirmed(mesh, producer, [1, 2]);
             mesh.pass(LEASE_MS);
             assert_eq!(next.numbers(mesh), [1, 2]);
 
@@ -106,7 +108,7 @@ fn an_empty_home_moves_after_a_crash() {
 #[ignore = "needs an optimized build"]
 fn no_message_overtakes_another_whenever_an_empty_home_falls_silent() {
     // The home falls silent before its lease, under it, or while the next message ends it.
-    let moments = (0..24).step_by(3).map(|turns| (1_000, turns));
+    let moments = (0..24).step_by(3).map(|turns| (IDLE_MS, turns));
     for (idle_ms, turns) in moments.chain([(0, 0)]) {
         clusters(|mesh| {
             declare(mesh, &[("home", "a")]);
@@ -122,13 +124,13 @@ fn no_message_overtakes_another_whenever_an_empty_home_falls_silent() {
             mesh.muted.push(A);
             mesh[A].hold_store();
             mesh.pass(LEASE_MS);
-            assert!(is_confirmed(mesh));
             let _ = send_one(mesh, B, &Msg::new(2));
             mesh.pass(2_000);
 
             mesh.muted.clear();
             mesh[A].free_store();
             heal(mesh);
+            assert!(is_confirmed(mesh));
             assert_eq!(
                 consumer.numbers(mesh),
                 [0, 1, 2],
@@ -186,7 +188,7 @@ fn a_home_with_a_confirmed_message_never_moves() {
                 isolate(mesh, A);
             }
 
-            fill(mesh, C, [1]);
+            fill_unconfirmed(mesh, C, [1]);
             assert_eq!(mesh.consume(C, "q", 2 * LEASE_MS), []);
             restart(mesh, A);
             assert_eq!(mesh.consume(C, "q", 1_500), fresh([0, 1]));
@@ -241,7 +243,7 @@ fn a_home_that_crashes_while_it_yields_does_not_serve_beside_its_successor() {
             mesh.crash(A);
 
             let served = [A, B].map(|node| {
-                fill(mesh, node, [0]);
+                let _ = send_one(mesh, node, &Msg::new(0));
                 mesh.consume(node, "q", 1_500).len()
             });
             assert_ne!(served, [1, 1], "{turns}");

@@ -267,7 +267,10 @@ fn a_commit_that_only_consumes_lets_no_waiting_message_into_a_full_queue() {
 #[test]
 fn a_duplicate_behind_a_refused_message_is_confirmed() {
     clusters(|mesh| {
-        declare(mesh, &[("max_messages", "1"), ("full", "reject"), ("home", "a")]);
+        declare(
+            mesh,
+            &[("max_messages", "1"), ("full", "reject"), ("home", "a")],
+        );
         send(mesh, C, "q", [identified(0, "first")]);
 
         let (producer, link) = burst(mesh, B, 0..0);

@@ -197,6 +197,7 @@ fn a_message_between_two_nodes_is_seen() {
 #[ignore = "needs an optimized build"]
 fn a_browser_goes_on_without_an_unreachable_node() {
     clusters(|mesh| {
+        mesh.spread();
         [A, B]
             .into_iter()
             .for_each(|node| send(mesh, node, [Msg::new(node as u64)]));

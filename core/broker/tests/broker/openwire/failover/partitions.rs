@@ -199,7 +199,7 @@ fn a_branch_commits_through_another_node_and_its_xid_can_be_used_there() {
 
         assert_eq!(work(mesh, 1, &mut second, "x", 2), OK);
         assert_eq!(commit(mesh, 1, &mut second), OK);
-        assert_eq!(mesh.depths("out"), [1, 1, 0]);
+        assert_eq!(mesh.depths("out"), [2, 0, 0]);
     });
 }
 

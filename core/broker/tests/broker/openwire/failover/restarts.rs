@@ -89,6 +89,7 @@ fn the_starts_of_other_clients_wait_for_no_flush() {
 fn a_join_fails_after_all_nodes_have_restarted() {
     for (node, is_owner_down) in [(0, false), (1, false), (1, true)] {
         clusters(3, |mesh| {
+            mesh.spread();
             let mut first = connect_at(mesh, 0, IDS[0]);
             assert_eq!(work(mesh, 0, &mut first, "x", 1), OK);
             if is_owner_down {
@@ -246,6 +247,7 @@ fn with_lost_branch(test: impl Fn(&mut Mesh, Memory)) {
         3,
         |_, _| {},
         |mesh| {
+            mesh.spread();
             for node in 0..3 {
                 mesh.options[node].network.restore.site = Some("here".into());
                 mesh.join(node, "main", "secret");
