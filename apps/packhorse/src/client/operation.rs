@@ -89,7 +89,11 @@ impl Goal {
             for sequence in arguments.sequences.into_iter().flatten() {
                 let text = sequence.into_text();
                 let (number, node) = split_id(&text).unwrap_or((&text, ""));
-                named.extend(number.parse::<u64>().map(|number| (number, node.to_owned())));
+                named.extend(
+                    number
+                        .parse::<u64>()
+                        .map(|number| (number, node.to_owned())),
+                );
             }
         }
         Goal {

@@ -251,10 +251,9 @@ impl Executor<'_> {
 
         let lists = self.admin.deleted.lists_of_queue(order.lists, queue.id);
         let mut record = self.new_job(&order, JobKind::Replay, scope, &lists)?;
-        if let Some(subject) = subject_of(self.topology, queue.id) {
-            self.include_other_nodes(&mut record, &subject);
-        }
-        if lists.is_empty() {
+        let subject = subject_of(self.topology, queue.id);
+        self.choose_sources(order.request, &mut record, subject)?;
+        if lists.is_empty() && order.request.sequences_on.is_none() {
             let detail = format!(
                 "queue \"{}\" has no retention; `packhorse queue update --retain` keeps its messages from now on",
                 order.name
@@ -317,14 +316,40 @@ impl Executor<'_> {
         if let Some(address) = anycast_address {
             self.require_former_address(user, &mut record, address)?;
         }
-        self.include_other_nodes(
-            &mut record,
-            &JobSubject::Deleted {
-                name: name.clone(),
-                removal,
-            },
-        );
+        let subject = JobSubject::Deleted {
+            name: name.clone(),
+            removal,
+        };
+        self.choose_sources(order.request, &mut record, Some(subject))?;
         self.begin_job(order, record)
+    }
+
+    /// Decides which nodes a replay reads from. A queue without a `subject` exists only on this one.
+    fn choose_sources(
+        &self,
+        request: &ReplayRequest,
+        record: &mut JobRecord,
+        subject: Option<JobSubject>,
+    ) -> Result<(), Refusal> {
+        let Some(name) = &request.sequences_on else {
+            if let Some(subject) = subject {
+                self.include_other_nodes(record, &subject);
+            }
+            return Ok(());
+        };
+
+        let mut others = self.cx.members.others.iter();
+        let node = others.find_map(|(id, member)| (member.name == *name).then_some(*id));
+        let Some(source) = node.zip(subject) else {
+            let detail = format!(
+                "queue \"{}\" has no messages on a node {name:?}",
+                record.queue
+            );
+            return Err(invalid("invalid-argument", detail));
+        };
+        record.lists.clear();
+        record.unopened = std::iter::once(source).collect();
+        Ok(())
     }
 
     pub(super) fn include_other_nodes(&self, record: &mut JobRecord, subject: &JobSubject) {

@@ -55,9 +55,11 @@ pub struct ReplayRequest {
     pub removal: Option<u64>,
     /// Replays the deleted queue of the name, even if another has the name now.
     pub is_from_deleted: bool,
-    /// Only the messages with these sequence numbers on this node, of which there may be 1,000.
+    /// Only the messages with these sequence numbers on one node, of which there may be 1,000.
     /// Empty means all.
     pub sequences: Vec<Sequence>,
+    /// The name of that node, unless it is this one.
+    pub sequences_on: Option<String>,
     /// Also replays the messages whose copies from an earlier replay are still in the target.
     pub is_repeated: bool,
 }

@@ -306,7 +306,9 @@ impl Publisher<'_> {
                 "the queue has seen its id before".to_string(),
             ),
             Known::Stored => {
-                self.driver.remote_homes.note_repetition(&self.driver.slots[slot]);
+                self.driver
+                    .remote_homes
+                    .note_repetition(&self.driver.slots[slot]);
                 cx.record_notice(
                     Some(self.driver.slots[slot].name()),
                     Notice::Duplicate,

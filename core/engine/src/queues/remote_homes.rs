@@ -337,7 +337,8 @@ impl Driver {
             let topic = &self.slots[slot];
             let below = *held.below.get_or_insert(topic.entries().next_sequence());
             let drawn = topic.transactions().first_drawn();
-            if topic.indexed().has_any_between(0, below) || drawn.is_some_and(|first| first < below) {
+            if topic.indexed().has_any_between(0, below) || drawn.is_some_and(|first| first < below)
+            {
                 self.remote_homes.topic_replies.push(held);
             } else {
                 passed.entry(slot).or_default().push(held.reply);
@@ -347,7 +348,8 @@ impl Driver {
         for (slot, replies) in passed {
             let targets = Vec::from_iter(self.remote_targets(slot));
             let is_commit = false;
-            self.remote_homes.hold_for_all(cx, &targets, is_commit, replies);
+            self.remote_homes
+                .hold_for_all(cx, &targets, is_commit, replies);
         }
     }
 }

@@ -391,7 +391,9 @@ impl OrderState {
         let (Some(to), Some(queue)) = (visit.node(home), visit.env.queue()) else {
             return;
         };
-        let below = *self.takeover_below.get_or_insert(queue.entries().next_sequence());
+        let below = *self
+            .takeover_below
+            .get_or_insert(queue.entries().next_sequence());
         let lanes = &visit.queue_lanes;
         let is_accepted = lanes.credit_to(to) + lanes.moving_to(home).unwrap_or(0) > 0;
         if is_accepted && lanes.unconfirmed.has_unsent_below(queue, home, below) {

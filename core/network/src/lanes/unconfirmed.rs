@@ -261,7 +261,10 @@ fn first_unsent(queue: &Queue, from: Sequence, home: Option<BrokerId>) -> Option
         match entry.state {
             State::Staged | State::Available | State::Moving => true,
             // An entry without a due time is on its way to another queue.
-            State::Scheduled => queue.indexed().due_ms(entry.head.level(), entry.sequence).is_some(),
+            State::Scheduled => queue
+                .indexed()
+                .due_ms(entry.head.level(), entry.sequence)
+                .is_some(),
             State::Acquired | State::Removing | State::Damaged | State::Gone => false,
         }
     });

@@ -220,8 +220,10 @@ impl Consumer {
     pub fn await_arrivals(&self, broker: &mut Broker<'_>, receipt: Receipt) -> bool {
         let topology = &*broker.topology;
         let queue = topology.directory().by_id(self.queue);
-        let declared = queue.and_then(|queue| topology.exchanges().queues().get(queue.name.as_str()));
-        let must_wait = !broker.cx.members.others.is_empty() && declared.is_some_and(|queue| queue.auto_delete);
+        let declared =
+            queue.and_then(|queue| topology.exchanges().queues().get(queue.name.as_str()));
+        let must_wait =
+            !broker.cx.members.others.is_empty() && declared.is_some_and(|queue| queue.auto_delete);
         if must_wait {
             broker.request(self.queue, Request::AwaitArrivals(self.id, receipt));
         }

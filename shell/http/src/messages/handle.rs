@@ -53,9 +53,13 @@ impl QueueHandle {
     }
 
     pub(crate) fn new(app: Arc<App>, caller: &Caller, name: String) -> QueueHandle {
+        QueueHandle::for_user(app, caller.principal(), name)
+    }
+
+    pub(crate) fn for_user(app: Arc<App>, user: &Principal, name: String) -> QueueHandle {
         QueueHandle {
             app,
-            user: caller.principal().clone(),
+            user: user.clone(),
             name,
             permanence: Permanence::default(),
             bounds: Bounds::default(),

@@ -52,16 +52,17 @@ pub(super) fn combine(mut answers: Vec<NodeAnswer>, call: &Call) -> NodeAnswer {
         return answers.swap_remove(0);
     }
 
-    let nodes = Vec::from_iter(answers.iter().map(|answer| answer.node.clone()));
-    let mut coordinator = Coordinator::new(Operation::Change, Scope::All, nodes);
+    // One node can have run several parts of a replay.
+    let parts = Vec::from_iter(0..answers.len());
+    let mut coordinator = Coordinator::new(Operation::Change, Scope::All, parts);
 
     let mut entries = Vec::new();
     let mut errors = Vec::new();
     let mut done = Vec::new();
     let mut messages = 0_u64;
-    for answer in &answers {
+    for (part, answer) in answers.iter().enumerate() {
         let result = result_of(answer, call);
-        coordinator.record(answer.node.clone(), result);
+        coordinator.record(part, result);
 
         let outcome = outcome(result);
         let mut entry = json!({ NODE: answer.node, "outcome": outcome, "result": answer.found() });

@@ -1,31 +1,44 @@
-//! Replays of messages that are chosen by their sequence or their text.
+//! Runs a replay at the home of its target. Only a job there sees whether the copies of an earlier replay still wait.
 //!
-//! Any other replay is one job at the home of its target, which fetches the messages of all nodes. A sequence is valid only on
-//! its node, and only that node can search its messages, so here each node runs a job of its own.
+//! A sequence is valid only on its node, and only that node can search its messages. So for a replay by sequence or
+//! text, each node first chooses its messages, and the home runs one job for each node.
 
 use super::answers::NodeAnswer;
-use super::calls::Call;
+use super::calls::{Call, Nodes};
 use super::gathering::{self, Location};
 use super::{ClusterRequest, changes, segment};
+use crate::api::App;
 use crate::arguments::Arguments;
+use crate::messages::QueueHandle;
+use crate::messages::retention::replay::choose_for_another_node;
 use crate::problem::Problem;
 use crate::request::invalid_parameter;
+use axum::Json;
+use axum::response::{IntoResponse, Response};
 use futures_util::future::join_all;
+use packhorse_access::Principal;
 use packhorse_api::messages::SequenceNumber;
 use packhorse_api::nodes::split_id;
 use packhorse_api::retention::ReplayArguments;
 use packhorse_api::to_json;
 use packhorse_model::SortedMap;
+use serde_json::{Value, json};
+use std::sync::Arc;
 
-/// Returns `None` for a replay that one node can run as it is.
+/// Only other nodes can request this path.
+pub(super) const CHOICE_PATH: &str = "/replay-choice";
+
+/// Returns `None` for a replay that this node can run as it is.
 pub(super) async fn run(
     request: &ClusterRequest,
     call: &Call,
 ) -> Result<Option<NodeAnswer>, Problem> {
     let nodes = &request.nodes;
     let mut arguments = ReplayArguments::parse(Ok(call.body.clone().into()))?;
+    let (_, queue) = segment(&request.route, &request.uri, "{name}").unwrap_or_default();
+    let home = home_of(request, arguments.to.as_ref().unwrap_or(&queue)).await?;
 
-    let mut calls = Vec::new();
+    let mut parts = Vec::new();
     if let Some(sequences) = arguments.sequences.take() {
         for (node, sequences) in group_by_node(request, sequences)? {
             arguments.sequences = Some(sequences);
@@ -33,14 +46,20 @@ pub(super) async fn run(
                 body: to_json(&arguments).to_string(),
                 ..call.clone()
             };
-            calls.push(nodes.ask(&node, &part));
+            parts.push((node, part));
         }
     } else if arguments.search.is_some() && !request.scope.is_for_one {
-        for node in [&nodes.app.node.name].into_iter().chain(&nodes.others) {
-            calls.push(nodes.ask(node, call));
-        }
-    } else if let Some(home) = remote_home(request, &arguments).await? {
-        calls.push(nodes.ask(&home, call));
+        parts.extend(nodes.all().into_iter().map(|node| (node, call.clone())));
+    } else if let Some(home) = &home
+        && home != request.here()
+    {
+        parts.push((home.clone(), call.clone()));
+    }
+
+    let mut calls = Vec::new();
+    for (node, part) in &parts {
+        let runner = home.as_ref().unwrap_or(node);
+        calls.push(run_part(nodes, &queue, node, runner, part));
     }
 
     let mut answers = join_all(calls).await;
@@ -50,24 +69,58 @@ pub(super) async fn run(
     Ok(answers.pop().map(NodeAnswer::labeled))
 }
 
-/// Returns the other node that is the home of the replay's target. Only a job on that node sees whether
-/// the copies of an earlier replay still wait.
-async fn remote_home(
-    request: &ClusterRequest,
-    arguments: &ReplayArguments,
-) -> Result<Option<String>, Problem> {
+/// Returns the home of a replay's target, or this node for a target without one. Returns `None` if the
+/// request names its node.
+async fn home_of(request: &ClusterRequest, target: &str) -> Result<Option<String>, Problem> {
     if request.scope.is_for_one {
         return Ok(None);
     }
 
-    let (_, source) = segment(&request.route, &request.uri, "{name}").unwrap_or_default();
-    let target = arguments.to.as_ref().unwrap_or(&source);
-    Ok(match gathering::locate(&request.nodes, target).await? {
-        Location::Home(gathering) if gathering.home != request.here() => {
-            Some(gathering.home.clone())
-        }
-        Location::Home(_) | Location::Spread | Location::Homeless => None,
-    })
+    Ok(Some(
+        match gathering::locate(&request.nodes, target).await? {
+            Location::Home(gathering) => gathering.home.clone(),
+            Location::Spread | Location::Homeless => request.here().into(),
+        },
+    ))
+}
+
+/// Has `runner` replay the messages that `call` selects on `source`.
+async fn run_part(
+    nodes: &Nodes,
+    queue: &str,
+    source: &str,
+    runner: &str,
+    call: &Call,
+) -> NodeAnswer {
+    let mut call = call.clone();
+    if source != runner {
+        let choose = Call {
+            uri: CHOICE_PATH.into(),
+            body: json!({ "queue": queue, "arguments": call.body }).to_string(),
+            ..call.clone()
+        };
+        let mut choice = nodes.ask(source, &choose).await;
+        let Some(arguments) = choice.body["arguments"].as_str() else {
+            choice.lacks_queue = choice.code() == "queue-not-found";
+            return choice;
+        };
+        call.body = arguments.into();
+    }
+    nodes.ask(runner, &call).await
+}
+
+/// Chooses this node's messages for a replay that runs on another one.
+pub(super) async fn answer_choice(
+    app: &Arc<App>,
+    user: &Principal,
+    body: &str,
+) -> Result<Response, Problem> {
+    let request: Value = serde_json::from_str(body).unwrap_or_default();
+    let text = |field: &str| request[field].as_str().unwrap_or_default();
+    let queue = QueueHandle::for_user(Arc::clone(app), user, text("queue").into());
+
+    let chosen = choose_for_another_node(&queue, text("arguments")).await?;
+    Ok(Json(json!({ "arguments": to_json(&chosen).to_string() })).into_response())
 }
 
 /// Removes the node from each `SEQUENCE@NODE`. A plain sequence is one of the node that was asked.

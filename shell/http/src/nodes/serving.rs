@@ -2,7 +2,7 @@
 
 use super::calls::{account_digest, command};
 use super::deadlines::{self, Probe, Snapshot};
-use super::{gathering, holds, parameter, previews, streams, survey, with_parameter};
+use super::{gathering, holds, parameter, previews, replays, streams, survey, with_parameter};
 use crate::api::App;
 use crate::problem::Problem;
 use crate::service::router::dispatch;
@@ -121,6 +121,9 @@ async fn run(
     }
     if uri == gathering::PATH {
         return gathering::answer(app, &principal, text("method"), text("body")).await;
+    }
+    if uri == replays::CHOICE_PATH {
+        return replays::answer_choice(app, &principal, text("body")).await;
     }
     if uri == previews::PATH {
         return previews::answer(app, &principal, text("body")).await;

@@ -40,6 +40,10 @@ impl World {
             }
 
             let mut leaks = self.table_sizes();
+            // A node that has stopped reads no more decisions.
+            if !self.stopped.is_empty() {
+                leaks.remove("requests to the log");
+            }
             // Prepared branches outlive their connections.
             let in_doubt = matches!(self.ask_at(0, Command::Status), Reply::Shard(report) if report.transactions.0.in_doubt > 0);
             leaks.retain(|table, size| {

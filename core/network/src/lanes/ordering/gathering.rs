@@ -215,7 +215,8 @@ impl Gathering {
             }
         }
         let must_wait = expects_arrivals
-            && (visit.env.is_lending_stopped() || !visit.env.has_reached(command.began_ms + ARRIVALS_MS));
+            && (visit.env.is_lending_stopped()
+                || !visit.env.has_reached(command.began_ms + ARRIVALS_MS));
         command.state = match state {
             Gathered::Done if must_wait => Gathered::Pending,
             state => state,

@@ -7,10 +7,11 @@ use crate::api::Shared;
 use crate::arguments::{Arguments, Body};
 #[cfg(test)]
 use crate::messages::QueuePath;
-use crate::messages::open;
+use crate::messages::{QueueHandle, open};
 use crate::operations::{Jobs, Started, Wait};
 use crate::problem::Problem;
 use crate::request::ApiRequest;
+use crate::values::format_time;
 use axum::extract::State;
 use packhorse_api::messages::SequenceNumber;
 #[cfg(test)]
@@ -38,7 +39,7 @@ impl Arguments for ReplayArguments {
 /// Replay retained messages
 ///
 /// Copies them from all nodes to the end of the target, in their original order. The operation continues after a restart.
-/// With `sequences` or `search`, each node replays its own messages.
+/// With `sequences` or `search`, the messages of each node are a separate operation.
 #[cfg_attr(test, utoipa::path(
     post,
     path = "/api/v1/queues/{name}/replay",
@@ -64,9 +65,14 @@ pub(crate) async fn replay(app: Shared, request: ApiRequest, body: Body) -> Star
 
     let mut question = Question::new(&selection);
     if sequences.is_some() || has_search {
-        question.is_for_one_node = true;
         question.has_conditions = true;
-        sequences::choose(&queue, &selection, sequences, &mut replay).await?;
+        if let Some((node, chosen)) = sequences.as_deref().and_then(sequences::of_another_node) {
+            replay.sequences_on = Some(node);
+            replay.sequences = chosen;
+        } else {
+            question.is_for_one_node = true;
+            sequences::choose(&queue, &selection, sequences, &mut replay).await?;
+        }
     }
 
     // The facts about a name's present queue say nothing of a deleted one.
@@ -83,6 +89,28 @@ pub(crate) async fn replay(app: Shared, request: ApiRequest, body: Body) -> Star
         }
         started => started,
     }
+}
+
+/// Finds this node's messages for a replay by sequence or text. Returns the arguments with which
+/// another node replays them.
+pub(crate) async fn choose_for_another_node(
+    queue: &QueueHandle,
+    body: &str,
+) -> Result<ReplayArguments, Problem> {
+    let arguments = || ReplayArguments::parse(Ok(body.to_owned().into()));
+    let mut order = order_of(arguments()?)?;
+    sequences::choose(queue, &order.selection, order.sequences, &mut order.replay).await?;
+
+    let node = &queue.app.node.name;
+    let qualify = |sequence: &u64| SequenceNumber::Text(format!("{sequence}@{node}"));
+    let time = |ms: u64| format_time(ms.cast_signed());
+    Ok(ReplayArguments {
+        since: order.replay.since_ms.map(time),
+        until: order.replay.until_ms.map(time),
+        sequences: Some(order.replay.sequences.iter().map(qualify).collect()),
+        search: None,
+        ..arguments()?
+    })
 }
 
 /// Restore what an operator has purged or deleted
@@ -134,7 +162,10 @@ fn parse(request: &ApiRequest, body: Body) -> Result<Order, Problem> {
     request
         .caller
         .record_change(format!("{:.1000}", to_json(&arguments).to_string()));
+    order_of(arguments)
+}
 
+fn order_of(arguments: ReplayArguments) -> Result<Order, Problem> {
     let has_search = arguments.search.is_some();
     let conditions = RetainedConditions {
         since: arguments.since,
@@ -163,6 +194,7 @@ fn parse(request: &ApiRequest, body: Body) -> Result<Order, Problem> {
         removal,
         is_from_deleted: arguments.deleted == Some(true),
         sequences: Vec::new(),
+        sequences_on: None,
         is_repeated: arguments.again == Some(true),
     });
 

@@ -8,6 +8,7 @@ use super::{CLOCK_MARGIN_MS, ask, require_reports};
 use crate::messages::QueueHandle;
 use crate::problem::Problem;
 use packhorse_api::messages::SequenceNumber;
+use packhorse_api::nodes::split_id;
 use packhorse_broker::{
     ReplayRequest, RetainedCommand, RetainedRange, RetainedReport, RetentionReport,
 };
@@ -57,6 +58,23 @@ pub(super) async fn choose(
         search.exclude_other_lives(&sources, replay).await?;
     }
     Ok(())
+}
+
+/// Reads the sequences that another node has chosen, which all have the form `SEQUENCE@NODE`.
+pub(super) fn of_another_node(named: &[SequenceNumber]) -> Option<(String, Vec<Sequence>)> {
+    let mut source = None;
+    let mut sequences = Vec::new();
+    for sequence in named {
+        let SequenceNumber::Text(text) = sequence else {
+            return None;
+        };
+        let (number, node) = split_id(text)?;
+        if *source.get_or_insert(node) != node {
+            return None;
+        }
+        sequences.push(number.parse().ok()?);
+    }
+    Some((source?.to_owned(), sequences))
 }
 
 fn parse(named: Vec<SequenceNumber>) -> Result<SortedSet<Position>, Problem> {

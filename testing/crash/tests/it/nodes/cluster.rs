@@ -70,12 +70,9 @@ fn a_wrong_secret_is_reported_and_moves_nothing() {
 #[test]
 fn a_drained_node_can_be_removed() {
     let (_dir, mut a, b) = cluster();
+    a.cli("queue create small --home none");
     let [sent, small] = [("q", 500), ("small", 8)].map(|(queue, count)| a.fill(queue, count));
-    // A queue that is created on first use reaches the other nodes asynchronously.
-    b.until("the queue", || {
-        b.get("queues/small?cluster=false")["name"] == "small"
-    });
-    b.cli("queue update small --max-messages 5 --home none");
+    b.cli("queue update small --max-messages 5");
     assert_eq!(
         a.try_cli("cluster drain --timeout 100ms").status.code(),
         Some(1)

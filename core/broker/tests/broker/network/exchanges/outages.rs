@@ -371,6 +371,7 @@ fn dead_letters_and_delayed_messages_wait_until_their_node_is_current() {
 #[ignore = "needs an optimized build"]
 fn an_expired_queue_leaves_dead_letters_of_what_no_client_has_given_up() {
     cluster(|mesh| {
+        mesh.spread();
         let subscribe = "queue q x-expires=2000; send - q x y; qos 1; consume q";
         run(mesh, C, subscribe, "x");
 
@@ -384,7 +385,7 @@ fn an_expired_queue_leaves_dead_letters_of_what_no_client_has_given_up() {
         run(mesh, A, "count q", "404");
 
         heal(mesh);
-        assert_eq!(mesh.depths("DLQ").iter().sum::<u64>(), 5);
+        assert_eq!(mesh.depths("DLQ"), [1, 1, 3]);
         run(mesh, C, "get DLQ", "x");
     });
 }

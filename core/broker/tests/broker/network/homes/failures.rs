@@ -20,7 +20,8 @@ fn restart(mesh: &mut Mesh, node: usize) {
 
 /// Sends a message, and returns a check for its confirm.
 fn send_one(mesh: &mut Mesh, node: usize, message: &Msg) -> impl Fn(&Mesh) -> bool + use<> {
-    let c = mesh[node].client("producer");
+    let name = format!("producer-{}", mesh[node].now.mono_us);
+    let c = mesh[node].client(&name);
     let link = mesh[node][c].sender("q");
     mesh[node][c].send(link, message.bytes());
     move |mesh| !mesh[node][c].confirmed(link).is_empty()

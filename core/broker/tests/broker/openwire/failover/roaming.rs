@@ -132,6 +132,7 @@ fn a_replay_fences_the_old_socket_and_is_answered_from_what_the_owner_knows() {
 #[ignore = "needs an optimized build"]
 fn a_replay_fails_while_the_owner_is_down_and_a_new_branch_does_not() {
     clusters(3, |mesh| {
+        mesh.spread();
         let mut old = connect_at(mesh, 0, "c");
         run(mesh, 0, &mut old, "x", &STEPS[..2]);
         isolate(mesh, 0);
