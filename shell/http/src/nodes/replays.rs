@@ -92,21 +92,36 @@ async fn run_part(
     runner: &str,
     call: &Call,
 ) -> NodeAnswer {
-    let mut call = call.clone();
-    if source != runner {
-        let choose = Call {
-            uri: CHOICE_PATH.into(),
-            body: json!({ "queue": queue, "arguments": call.body }).to_string(),
-            ..call.clone()
-        };
-        let mut choice = nodes.ask(source, &choose).await;
-        let Some(arguments) = choice.body["arguments"].as_str() else {
-            choice.lacks_queue = choice.code() == "queue-not-found";
-            return choice;
-        };
-        call.body = arguments.into();
+    if source == runner {
+        return nodes.ask(source, call).await;
     }
-    nodes.ask(runner, &call).await
+
+    let choose = Call {
+        uri: CHOICE_PATH.into(),
+        body: json!({ "queue": queue, "arguments": call.body }).to_string(),
+        ..call.clone()
+    };
+    let choice = nodes.ask(source, &choose).await;
+    let Some(arguments) = choice.body["arguments"].as_str() else {
+        // Only the source can say why it has nothing to replay.
+        let has_nothing = choice.is_ok() || choice.status == 404;
+        return if has_nothing {
+            nodes.ask(source, call).await
+        } else {
+            choice
+        };
+    };
+
+    let chosen = Call {
+        body: arguments.into(),
+        ..call.clone()
+    };
+    let mut answer = nodes.ask(runner, &chosen).await;
+    if answer.is_ok() {
+        // The operation's id still names the runner.
+        answer.node = source.into();
+    }
+    answer
 }
 
 /// Chooses this node's messages for a replay that runs on another one.
@@ -120,7 +135,8 @@ pub(super) async fn answer_choice(
     let queue = QueueHandle::for_user(Arc::clone(app), user, text("queue").into());
 
     let chosen = choose_for_another_node(&queue, text("arguments")).await?;
-    Ok(Json(json!({ "arguments": to_json(&chosen).to_string() })).into_response())
+    let arguments = chosen.map(|chosen| to_json(&chosen).to_string());
+    Ok(Json(json!({ "arguments": arguments })).into_response())
 }
 
 /// Removes the node from each `SEQUENCE@NODE`. A plain sequence is one of the node that was asked.

@@ -92,25 +92,28 @@ pub(crate) async fn replay(app: Shared, request: ApiRequest, body: Body) -> Star
 }
 
 /// Finds this node's messages for a replay by sequence or text. Returns the arguments with which
-/// another node replays them.
+/// another node replays them, or `None` if no message matches.
 pub(crate) async fn choose_for_another_node(
     queue: &QueueHandle,
     body: &str,
-) -> Result<ReplayArguments, Problem> {
+) -> Result<Option<ReplayArguments>, Problem> {
     let arguments = || ReplayArguments::parse(Ok(body.to_owned().into()));
     let mut order = order_of(arguments()?)?;
     sequences::choose(queue, &order.selection, order.sequences, &mut order.replay).await?;
+    if order.replay.sequences == [sequences::NO_MESSAGE] {
+        return Ok(None);
+    }
 
     let node = &queue.app.node.name;
     let qualify = |sequence: &u64| SequenceNumber::Text(format!("{sequence}@{node}"));
     let time = |ms: u64| format_time(ms.cast_signed());
-    Ok(ReplayArguments {
+    Ok(Some(ReplayArguments {
         since: order.replay.since_ms.map(time),
         until: order.replay.until_ms.map(time),
         sequences: Some(order.replay.sequences.iter().map(qualify).collect()),
         search: None,
         ..arguments()?
-    })
+    }))
 }
 
 /// Restore what an operator has purged or deleted

@@ -20,7 +20,7 @@ const MAX_MESSAGES: usize = 1_000;
 /// The longest search, which is within the time limit of a request.
 const SEARCH_TIME: Duration = Duration::from_secs(15);
 /// No message has this number. To the broker, an empty list would mean all messages.
-const NO_MESSAGE: Sequence = 0;
+pub(super) const NO_MESSAGE: Sequence = 0;
 
 /// Limits `replay` to the messages that match the selection and, if any are `named`, are among those.
 pub(super) async fn choose(
