@@ -789,6 +789,7 @@ fn the_document_describes_what_is_served() {
                             "cluster",
                             "nodes_behind",
                             "home_node",
+                            "kept",
                             "transferred_total",
                         ]
                         .contains(&&**field)
