@@ -38,22 +38,22 @@ impl ReturnOrder {
     pub(crate) fn first(&mut self, entries: Reader<'_>) -> Option<(u8, Place)> {
         loop {
             let key = *self.0.front()?;
-            if let Some(place) = place_of(entries, key) {
-                return Some((key.level, place));
+            if let Some((place, state)) = place_of(entries, key) {
+                return (state == State::Available).then_some((key.level, place));
             }
             self.0.pop_front();
         }
     }
 }
 
-/// Returns the place of an entry that is ready and has not been delivered since the delivery `key`.
-fn place_of(entries: Reader<'_>, key: DeliveryKey) -> Option<Place> {
+/// Returns the place and state of an entry that has not been delivered since the delivery `key`, if it is
+/// ready, or has come back from another node and is about to be.
+fn place_of(entries: Reader<'_>, key: DeliveryKey) -> Option<(Place, State)> {
     let list = entries.list(key.level)?;
     let place = list.find(key.sequence)?;
     let slot = list.slot(place);
 
-    if slot.packed.state() != State::Available || entries.history_of(slot)?.epoch != key.epoch {
-        return None;
-    }
-    Some(place)
+    let state = slot.packed.state();
+    let is_waiting = matches!(state, State::Available | State::Staged);
+    (is_waiting && entries.history_of(slot)?.epoch == key.epoch).then_some((place, state))
 }

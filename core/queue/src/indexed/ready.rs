@@ -50,7 +50,7 @@ impl IndexedEntries {
     /// Returns the oldest ready entry with the highest priority above the levels, if the queue has
     /// more priorities than levels.
     #[inline]
-    pub(crate) fn top_priority_entry(&mut self) -> Option<Preferred> {
+    fn top_priority_entry(&mut self) -> Option<Preferred> {
         let policy = self.base.policy();
         if policy.max_priority > u32::from(HIGHEST_LEVEL)
             && policy.queue_type != Some(QueueType::Quorum)

@@ -99,6 +99,14 @@ impl Arrivals<'_, '_> {
         if let Some(position) = position {
             let persistent = message.head.persistent();
             let sequence = self.stage_arrival(position, message, deliveries, attempts);
+            // Lent messages travel in the order of their returns.
+            if deliveries > 0
+                && Origin::lender(&origin.route).is_some()
+                && let Some((level, place, _)) = self.entries.find_live(sequence)
+            {
+                self.entries.base.record_return(level, place);
+            }
+
             let run = Run::single(sequence, origin.sequence, origin.route);
             if persistent {
                 run.clone().append_to(origins);

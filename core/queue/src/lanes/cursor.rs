@@ -160,7 +160,7 @@ impl LaneCursor {
             eligible(slot.sequence, slot.packed.length(), origin.as_ref())
         };
 
-        match entries.top_priority_entry() {
+        match entries.preferred_entry() {
             Some(Preferred::Resident { level, place }) => {
                 let slot = entries.slot(level, place);
                 if accepts(slot, entries.base.origin_of(slot.sequence)) {

@@ -432,18 +432,21 @@ impl Dispatcher<'_, '_> {
     fn preferred_entry(&mut self, search: SearchId) -> Option<Preferred> {
         let entries = &mut *self.cx.entries;
         let preferred = entries.preferred_entry()?;
+        let mut origin = None;
         if let Preferred::Resident { level, place } = preferred {
-            let flags = entries.slot(level, place).packed.head().flags;
-            if flags.has(HeadFlags::GROUPED) {
+            let slot = entries.slot(level, place);
+            if slot.packed.head().flags.has(HeadFlags::GROUPED) {
                 return None;
             }
+            origin = entries.base.origin_of(slot.sequence);
         }
         if entries.has_exclusions() {
             return None;
         }
 
         let matcher = entries.matching_mut().active();
-        if matcher.is_gated() || matcher.searches.get_mut(search).selector.is_some() {
+        let is_admitted = matcher.gate.as_ref().is_none_or(|gate| gate.admits(origin));
+        if !is_admitted || matcher.searches.get_mut(search).selector.is_some() {
             return None;
         }
         Some(preferred)

@@ -134,7 +134,7 @@ pub(crate) struct Kind {
     /// Bytes reach the broker in pieces.
     cut: bool,
     /// Queues keep only a few entries in memory.
-    paged: bool,
+    pub(crate) paged: bool,
 }
 
 const KINDS: [Kind; 6] = [

@@ -9,6 +9,43 @@ use packhorse_model::QueueName;
 const ALARM: &str = "quorum-not-replicated";
 
 #[test]
+fn returns_keep_their_order_on_all_nodes() {
+    for (first, second) in [(B, A), (A, B), (B, B), (B, C)] {
+        clusters(|mesh| {
+            // The order is kept only for entries in memory.
+            if [A, B, C].iter().any(|&node| mesh[node].kind.paged) {
+                return;
+            }
+
+            allow_quorum_queues(mesh, true);
+            run(mesh, A, "queue q x-queue-type=quorum; send - q a b c", "");
+            let mut client = Client::connect(mesh, first);
+            client.expect(mesh, "consume q", "a b c");
+            client.expect(mesh, "cancel q; send - q d", "");
+            let rejects = "reject 3 +requeue; reject 1 +requeue; reject 2 +requeue";
+            client.expect(mesh, rejects, "");
+
+            run(mesh, second, "consume q", "*c *a *b d");
+        });
+    }
+}
+
+#[test]
+fn a_normal_priority_gets_its_turns_on_another_node() {
+    clusters(|mesh| {
+        allow_quorum_queues(mesh, true);
+        run(mesh, A, "queue q x-queue-type=quorum; send - q a b c", "");
+        run(mesh, A, "send - q V W X Y Z priority=9", "");
+
+        let mut client = Client::connect(mesh, B);
+        client.expect(mesh, "qos 1; consume q", "V");
+        for (tag, next) in (1..).zip(["W", "a", "X", "Y", "b", "Z", "c"]) {
+            client.expect(mesh, &format!("ack {tag}"), next);
+        }
+    });
+}
+
+#[test]
 fn every_node_warns_that_a_quorum_queue_has_one_copy() {
     clusters(|mesh| {
         allow_quorum_queues(mesh, true);
