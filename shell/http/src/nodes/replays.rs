@@ -50,16 +50,29 @@ pub(super) async fn run(
         }
     } else if arguments.search.is_some() && !request.scope.is_for_one {
         parts.extend(nodes.all().into_iter().map(|node| (node, call.clone())));
+    } else if request.scope.is_for_one {
+        if home.as_ref().is_some_and(|home| home != asked(request)) {
+            let detail = "only the home of its target can run a replay; leave out the node, \
+                          or choose the messages by sequence";
+            return Err(Problem::bad("invalid-parameter", detail));
+        }
     } else if let Some(home) = &home
         && home != request.here()
     {
         parts.push((home.clone(), call.clone()));
     }
 
+    let fallback = (!request.scope.is_for_one).then(|| request.here().to_owned());
+    let runner = home.or(fallback);
     let mut calls = Vec::new();
     for (node, part) in &parts {
-        let runner = home.as_ref().unwrap_or(node);
-        calls.push(run_part(nodes, &queue, node, runner, part));
+        calls.push(run_part(
+            nodes,
+            &queue,
+            node,
+            runner.as_ref().unwrap_or(node),
+            part,
+        ));
     }
 
     let mut answers = join_all(calls).await;
@@ -69,19 +82,16 @@ pub(super) async fn run(
     Ok(answers.pop().map(NodeAnswer::labeled))
 }
 
-/// Returns the home of a replay's target, or this node for a target without one. Returns `None` if the
-/// request names its node.
 async fn home_of(request: &ClusterRequest, target: &str) -> Result<Option<String>, Problem> {
-    if request.scope.is_for_one {
-        return Ok(None);
-    }
+    Ok(match gathering::locate(&request.nodes, target).await? {
+        Location::Home(gathering) => Some(gathering.home.clone()),
+        Location::Spread | Location::Homeless => None,
+    })
+}
 
-    Ok(Some(
-        match gathering::locate(&request.nodes, target).await? {
-            Location::Home(gathering) => gathering.home.clone(),
-            Location::Spread | Location::Homeless => request.here().into(),
-        },
-    ))
+/// Returns the node that the request names, or else this one.
+fn asked(request: &ClusterRequest) -> &str {
+    request.scope.remote.as_deref().unwrap_or(request.here())
 }
 
 /// Has `runner` replay the messages that `call` selects on `source`.
@@ -145,8 +155,7 @@ pub(super) fn group_by_node(
     sequences: Vec<SequenceNumber>,
 ) -> Result<SortedMap<String, Vec<SequenceNumber>>, Problem> {
     let nodes = &request.nodes;
-    let asked = request.scope.remote.as_ref();
-    let asked = asked.unwrap_or(&nodes.app.node.name);
+    let asked = asked(request);
 
     let mut by_node = SortedMap::<String, Vec<SequenceNumber>>::new();
     for sequence in sequences {

@@ -250,6 +250,8 @@ fn the_three_incidents_are_solved_from_another_node_and_a_lost_node_is_named() {
     solve_all(&a, &b);
     has(&run(&b, "message trace i-1"), "queue invoices on node a");
     has(&run(&b, "message show invoices 1@a --retained"), "first");
+    let (_, refusal) = call(&b, &[], "POST", "/api/v1/queues/orders/replay?node=b", "{}");
+    has(&refusal.to_string(), "only the home of its target");
 
     a.kill();
     has(
