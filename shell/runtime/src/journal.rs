@@ -61,6 +61,7 @@ impl Backend for JournalBackend {
         packhorse_disk::watch(crate::failpoints::probe);
 
         check_default_dir_is_durable(config)?;
+        check_is_no_parent_of_backups(&config.data)?;
         let dir = config.data.display().to_string();
         tracing::info!("reading the data directory {dir}");
         // This error is reported only once the store is open, so that the store's own errors come
@@ -272,6 +273,28 @@ fn check_default_dir_is_durable(config: &ServeConfig) -> Result<(), ExitReason> 
         )));
     }
     Ok(())
+}
+
+/// Fails if a new store would be created in the backup of a whole cluster, which has one directory for
+/// each node.
+fn check_is_no_parent_of_backups(data: &Path) -> Result<(), ExitReason> {
+    if data.join("STORE").exists() {
+        return Ok(());
+    }
+
+    let entries = std::fs::read_dir(data).into_iter().flatten().flatten();
+    let backup = entries
+        .map(|entry| entry.path())
+        .filter(|dir| matches!(packhorse_disk::backup_id(dir), Ok(Some(_))))
+        .min();
+    match backup {
+        None => Ok(()),
+        Some(backup) => Err(ExitReason::Config(format!(
+            "the data directory {} has no store, but contains backups; name one of them, as in --data {}",
+            data.display(),
+            backup.display()
+        ))),
+    }
 }
 
 /// Warns if a flush to the journal's files in `subdirectory` may not make messages durable.

@@ -60,6 +60,11 @@ fn a_backup_covers_all_nodes_or_fails() {
     has(&report, "node a: backed up");
     has(report.split_once("node b: backed up").unwrap().1, "1300");
 
+    let restored = tempfile::tempdir().unwrap();
+    std::fs::rename(path("all"), restored.path().join("data")).unwrap();
+    let (_, said) = crate::common::refused(crate::common::serve(restored.path(), &[]));
+    has(&said, "has no store, but contains backups");
+
     b.kill();
     has(
         &fail(&a, &format!("backup {}", path("partial"))),
