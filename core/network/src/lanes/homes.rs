@@ -227,7 +227,8 @@ impl Lanes {
             && host.cx.members.is_complete
         {
             let node = node_name(host.cx, home.node);
-            let (kind, name) = (queue.kind.name(), &queue.name);
+            let kind = queue.kind.name();
+            let name = &queue.name;
             host.cx.outbox.info(format!(
                 "{kind} \"{name}\" now has its home on node \"{node}\""
             ));

@@ -253,7 +253,8 @@ mod tests {
     #[test]
     fn nothing_is_proved_if_either_end_misses_encryption() {
         for lacks_tls in [[true, false], [false, true]] {
-            let (mut dialer, mut acceptor) = (side(1, 1, "s", true), side(2, 2, "s", false));
+            let mut dialer = side(1, 1, "s", true);
+            let mut acceptor = side(2, 2, "s", false);
             [dialer.own.lacks_tls, acceptor.own.lacks_tls] = lacks_tls.map(Trailing);
 
             let (dialer, acceptor) = introduce(dialer, acceptor);

@@ -5,7 +5,7 @@ use crate::world::{Mesh, Msg, address, meshes};
 use packhorse_broker::{LinkState, Stall};
 
 fn bridge_refusal(old: usize, new: usize) -> String {
-    let (old, new) = (address(old).host, address(new).host);
+    let [old, new] = [old, new].map(|node| address(node).host);
     format!(
         "broker \"{old}\" speaks lane protocol 8, but broker \"{new}\" requires at least 9; \
          upgrade \"{old}\" to 0.3.0 or later"
@@ -13,7 +13,7 @@ fn bridge_refusal(old: usize, new: usize) -> String {
 }
 
 fn node_refusal(old: usize, new: usize) -> String {
-    let (old, new) = (address(old).host, address(new).host);
+    let [old, new] = [old, new].map(|node| address(node).host);
     format!(
         "broker \"{old}\" speaks lane protocol 9, but broker \"{new}\" requires at least 10; \
          stop all nodes, upgrade them, and start them again"
