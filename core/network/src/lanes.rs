@@ -18,6 +18,7 @@
 
 mod credit;
 mod deleted;
+mod forwarded_ids;
 mod forwarders;
 mod gossip;
 mod holds;
@@ -65,7 +66,9 @@ use packhorse_engine::queues::{InTransit, QueueSet, Subscriptions};
 use packhorse_engine::storage::{Due, Pressure};
 use packhorse_engine::topology::Topology;
 use packhorse_lane::wire::{Conflict, Credit, Terms};
-use packhorse_model::{BrokerId, LaneId, Overlay, QueueId, ShardId, SortedMap, SortedSet};
+use packhorse_model::{
+    BrokerId, LaneId, Overlay, QueueId, Sequence, ShardId, SortedMap, SortedSet,
+};
 use packhorse_queue::Queue;
 use packhorse_store::{LaneOp, Meta, Op, RecoveredLane};
 use queue_lanes::QueueLanes;
@@ -90,6 +93,8 @@ pub struct Lanes {
     shared: Shared,
     topics: TopicExchange,
     pressure: Pressure,
+    /// The duplicate ids that the running recovery has found, by the key of their stored value.
+    recovered_ids: SortedMap<(QueueId, Sequence), forwarded_ids::Ids>,
 }
 
 /// What the lanes of all queues share.
@@ -489,17 +494,20 @@ impl Lanes {
         }
     }
 
+    /// Tells each queue what its home must check about the new messages.
+    #[inline]
+    fn take_sends(&mut self, cx: &mut Context, queues: &mut QueueSet) {
+        for (id, sends) in queues.remote_homes_mut().take_sends() {
+            let unconfirmed = &mut self.by_queue.entry(id).or_default().unconfirmed;
+            unconfirmed.add_sends(cx, queues.get(id), &sends);
+            self.shared.visit_schedule.push(id);
+        }
+    }
+
     /// Gives each queue the turn's confirms and commit replies that must wait for its home node.
     #[inline]
     fn hold_replies_for_homes(&mut self, cx: &mut Context, queues: &mut QueueSet) {
-        for (id, send) in queues.remote_homes_mut().take_sends() {
-            self.by_queue
-                .entry(id)
-                .or_default()
-                .unconfirmed
-                .add_send(send);
-            self.shared.visit_schedule.push(id);
-        }
+        self.take_sends(cx, queues);
         for (id, reply) in queues.remote_homes_mut().take_replies() {
             let unconfirmed = &mut self.by_queue.entry(id).or_default().unconfirmed;
             unconfirmed.hold(cx, queues.get(id), reply);

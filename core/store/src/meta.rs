@@ -121,6 +121,8 @@ meta_kinds! {
     ProducerRecord = 84,
     /// The generation of a virtual host that this node's queues belong to. The key is its name.
     HostGeneration = 78,
+    /// The duplicate ids of messages that have yet to reach their home. Deleting it forces no flush.
+    ForwardedIds = 79,
 }
 
 /// Sets or deletes one value. All changes of one key must come from the same shard, because only

@@ -243,7 +243,11 @@ impl Op {
             | Op::Retain(_)
             | Op::TxDrop { .. } => false,
             Op::Enqueue { volatile, .. } => !volatile,
-            Op::Meta(meta) => meta.kind != MetaKind::BranchStarts as u8,
+            Op::Meta(meta) => match MetaKind::from_number(meta.kind) {
+                Some(MetaKind::BranchStarts) => false,
+                Some(MetaKind::ForwardedIds) => meta.value.is_some(),
+                _ => true,
+            },
             Op::Lane(op) => !matches!(op.1, LaneOp::Release { .. }),
             Op::Relocate { .. }
             | Op::Reinsert { .. }

@@ -133,6 +133,7 @@ fn restore_meta(owners: &mut Owners, meta: &Meta) {
         Some(MetaKind::HomeRelease) => lanes.recover_home_release(cx, meta),
         Some(MetaKind::InTransit) => lanes.recover_in_transit(cx, queues, meta),
         Some(MetaKind::Loan) => lanes.recover_loan(cx, meta),
+        Some(MetaKind::ForwardedIds) => lanes.recover_forwarded_ids(cx, meta),
         // Only version 0.2 wrote and used these records.
         Some(MetaKind::OrderedSession) => {}
         Some(MetaKind::BranchStarts) => links.recover_branch_starts(cx, meta),
@@ -192,6 +193,7 @@ fn finish_recovery(owners: &mut Owners, connections: &mut Connections) {
     let may_resume = admin.replays.has_interrupted_job || cx.network.cluster.is_some();
     queues.retention(cx).finish_recovery(may_resume);
 
+    lanes.resume_forwarded_ids(cx, queues);
     lanes.configure_topics(cx, topology);
     topology.resolve_default_dead_letter_queue(cx);
     queues.subscriptions(cx, topology).restore_subscriptions();

@@ -102,7 +102,7 @@ pub struct RemoteHomes {
     queues: SortedSet<QueueId>,
     /// What the lanes have not taken yet, each with its queue.
     replies: Vec<(QueueId, HeldReply)>,
-    sends: Vec<(QueueId, ForwardedSend)>,
+    sends: SortedMap<QueueId, Vec<ForwardedSend>>,
     topic_replies: Vec<TopicReply>,
     shared_replies: SortedMap<u64, SharedReply>,
     next_shared: u64,
@@ -265,7 +265,7 @@ impl RemoteHomes {
     pub(super) fn note_send(&mut self, queue: QueueId, send: ForwardedSend) {
         let has_id = matches!(send.identity, Some(Identity::Id(_)));
         if (has_id || send.sender.is_some()) && queue.kind() != QueueKind::Topic {
-            self.sends.push((queue, send));
+            self.sends.entry(queue).or_default().push(send);
         }
     }
 
@@ -280,8 +280,8 @@ impl RemoteHomes {
         std::mem::take(&mut self.replies)
     }
 
-    /// Takes the records of the messages, each with its queue.
-    pub fn take_sends(&mut self) -> Vec<(QueueId, ForwardedSend)> {
+    /// Takes the records of each queue's messages.
+    pub fn take_sends(&mut self) -> SortedMap<QueueId, Vec<ForwardedSend>> {
         std::mem::take(&mut self.sends)
     }
 

@@ -3,19 +3,27 @@
 //! A rule's copy is checked under an id that depends on its source, and a row of the outbox is not
 //! checked at all. A queue's home node sees only the id in the content, and would drop distinct
 //! messages that share it. The lanes therefore exempt the messages of these queues from that check.
-//! They also exempt all messages that were stored by a version that did not mark queues.
+//! The home still checks an id that travels beside its message, unless it may have missed that the id
+//! was freed. The lanes also exempt all messages that were stored by a version that did not mark queues.
 
 use crate::context::Context;
 use crate::mail::{Body, LanesMail, REGISTRY};
 use crate::storage::Storage;
 use packhorse_lane::wire::Wire;
-use packhorse_model::{Head, QueueId, SortedSet};
+use packhorse_model::{Head, QueueId, SortedMap, SortedSet};
 use packhorse_store::{Meta, MetaKind, Recovered, RecoveredWork};
+
+/// What a queue's home must not check. The number is stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Exemption {
+    AllIds = 1,
+    IdsInContent = 2,
+}
 
 /// A stored set of this shard's queues. A queue leaves it only by its deletion.
 #[derive(Debug, Default)]
 pub struct UncheckedIds {
-    queues: SortedSet<QueueId>,
+    queues: SortedMap<QueueId, Exemption>,
     /// The broker time since which this store marks queues. It is stored under the empty key.
     marked_since_ms: Option<u64>,
     /// The queues in which the running recovery has found a delayed message.
@@ -27,14 +35,32 @@ pub struct UncheckedIds {
 impl UncheckedIds {
     /// Returns whether a different message of the queue may state the same id as this one.
     pub fn covers(&self, queue: QueueId, head: &Head) -> bool {
-        self.queues.contains(&queue) || head.arrived_ms < self.marked_since_ms.unwrap_or(0)
+        self.queues.contains_key(&queue) || head.arrived_ms < self.marked_since_ms.unwrap_or(0)
     }
 
-    /// Exempts the messages of a queue from its home's check, from now on.
-    pub fn add_queue(&mut self, storage: &mut Storage, queue: QueueId) {
-        if self.queues.insert(queue) {
-            storage.set_meta(MetaKind::UncheckedIds, queue.encode(), Some(vec![1]));
+    /// Returns whether the home must not even check the id under which this node took a message.
+    pub fn covers_all(&self, queue: QueueId) -> bool {
+        self.queues.get(&queue) == Some(&Exemption::AllIds)
+    }
+
+    /// Exempts the ids in the content of a queue's messages from its home's check, from now on.
+    pub(super) fn add_queue(&mut self, storage: &mut Storage, queue: QueueId) {
+        if !self.queues.contains_key(&queue) {
+            self.exempt(storage, queue, Exemption::IdsInContent);
         }
+    }
+
+    /// Exempts all ids of a queue's messages from its home's check, from now on.
+    pub fn exempt_all(&mut self, storage: &mut Storage, queue: QueueId) {
+        if !self.covers_all(queue) {
+            self.exempt(storage, queue, Exemption::AllIds);
+        }
+    }
+
+    fn exempt(&mut self, storage: &mut Storage, queue: QueueId, exemption: Exemption) {
+        self.queues.insert(queue, exemption);
+        let value = vec![exemption as u8];
+        storage.set_meta(MetaKind::UncheckedIds, queue.encode(), Some(value));
     }
 
     /// Restores a stored value, unless it marks a queue of another shard.
@@ -45,7 +71,12 @@ impl UncheckedIds {
         } else if let Ok(queue) = QueueId::decode(&meta.key)
             && cx.owns(queue)
         {
-            self.queues.insert(queue);
+            let exemption = if meta.value.as_deref() == Some(&[Exemption::IdsInContent as u8]) {
+                Exemption::IdsInContent
+            } else {
+                Exemption::AllIds
+            };
+            self.queues.insert(queue, exemption);
         }
     }
 
@@ -108,7 +139,7 @@ impl UncheckedIds {
     }
 
     pub(super) fn remove_queue(&mut self, storage: &mut Storage, queue: QueueId) {
-        if self.queues.remove(&queue) {
+        if self.queues.remove(&queue).is_some() {
             storage.set_meta(MetaKind::UncheckedIds, queue.encode(), None);
         }
     }

@@ -308,9 +308,9 @@ impl Incoming {
         }
 
         // Any message that does not come straight from its producer's node may have been here before.
-        let is_new =
-            self.is_first_transfer && transfer.overlay.is_none() && transfer.deliveries == 0;
-        let checks_duplicate = is_new && checks.id.is_none() && via.is_some_and(drops_duplicates);
+        let is_new = self.is_first_transfer && transfer.overlay.is_none();
+        let checks_duplicate =
+            is_new && checks.id.is_none() && via.is_some_and(|via| via.restrictions.deduplicates);
 
         // The source adds an empty overlay only to exempt a message from the duplicate check.
         if transfer
@@ -767,9 +767,4 @@ impl Incoming {
         };
         env.shared.outlets.send(session, &frame);
     }
-}
-
-/// Returns whether the duplicate ids of this peer's messages are checked.
-fn drops_duplicates(via: &Pairing) -> bool {
-    via.restrictions.intake == Intake::Deduplicated
 }

@@ -301,12 +301,14 @@ impl Lanes {
             }),
 
             Frame::DuplicateIds { target, ids } if from.is_cluster() => {
+                // A message of this turn may have one of the ids.
+                self.take_sends(host.cx, host.queues);
                 self.at(host, target, |queue_lanes, env| {
                     if queue_lanes
                         .pairing(from.id)
                         .is_some_and(|pairing| pairing.is_same_generation())
                     {
-                        duplicate_ids::import(env, &ids);
+                        duplicate_ids::import(queue_lanes, env, &ids);
                     }
                 })
             }

@@ -258,6 +258,7 @@ impl Visit<'_, '_> {
 impl OrderState {
     /// Derives the gate and the restrictions of each pairing from this node's role.
     fn update(&mut self, visit: &mut Visit<'_, '_>) {
+        visit.queue_lanes.unconfirmed.drop_duplicates(visit.env);
         let mut report = visit.own_report();
         let is_homed = report.wants_home || !matches!(self.role, Role::NoHome);
         if is_homed

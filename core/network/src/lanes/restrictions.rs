@@ -19,6 +19,8 @@ pub(super) struct Restrictions {
     pub(super) needs_reports: bool,
     /// The home takes the peer's messages beyond its limits, unless their producers can be refused.
     pub(super) admits_all: bool,
+    /// The home drops a new message whose content has a known duplicate id.
+    pub(super) deduplicates: bool,
     /// Messages that are withheld now may go to the peer in a moment.
     pub(super) may_supply: bool,
     /// What this node tells the peer about the queue's home and loans.
@@ -68,8 +70,6 @@ pub(super) enum Scope {
 pub(super) enum Intake {
     #[default]
     Usual,
-    /// Messages with a known duplicate id are dropped.
-    Deduplicated,
     /// Lent messages ignore the queue's limits: what fills the queue may be waiting for them.
     Unlimited,
     /// The messages are returning to their lender, which takes them even while it drains.

@@ -4,17 +4,18 @@
 //! sends after such a reply therefore follows them in the queue, whichever node takes it.
 
 use super::Env;
+use super::forwarded_ids::ForwardedIds;
 use packhorse_engine::context::Context;
 use packhorse_engine::mail::Due;
 use packhorse_engine::queues::{ForwardedSend, HeldReply};
-use packhorse_model::{BrokerId, Origin, Sequence, SortedSet};
+use packhorse_model::{BrokerId, DuplicateId, Identity, Origin, Sequence, SortedSet};
 use packhorse_queue::entry::State;
-use packhorse_queue::{Limit, Queue};
+use packhorse_queue::{Keep, Limit, Queue, Remover};
 use packhorse_store::Ticket;
 use std::collections::VecDeque;
 
-/// The most messages of one queue whose checks are remembered. The home takes further ones as it takes
-/// those from before a restart.
+/// The most messages of one queue whose checks are remembered. The home refuses no further one, and
+/// checks only an id that it finds in the content.
 const MAX_SENDS: usize = 1 << 16;
 
 #[derive(Debug, Default)]
@@ -22,6 +23,9 @@ pub(super) struct Unconfirmed {
     waiters: VecDeque<Waiter>,
     /// What the home must check, in the order of the sequence numbers.
     sends: VecDeque<ForwardedSend>,
+    stored_ids: ForwardedIds,
+    /// The messages whose ids the home has turned out to know.
+    duplicates: SortedSet<Sequence>,
     /// The refused messages whose confirms are still among the waiters.
     refused: SortedSet<Sequence>,
     /// All messages with a lower sequence number have reached the home, or need not go there.
@@ -65,17 +69,59 @@ impl Waiter {
 
 impl Unconfirmed {
     pub(super) fn is_empty(&self) -> bool {
-        self.waiters.is_empty() && self.sends.is_empty()
+        self.waiters.is_empty() && self.sends.is_empty() && self.stored_ids.is_empty()
     }
 
-    pub(super) fn add_send(&mut self, send: ForwardedSend) {
-        if self.sends.len() >= MAX_SENDS {
+    /// Notes what the home must check about new messages. `queue` is `None` if that was deleted.
+    pub(super) fn add_sends(
+        &mut self,
+        cx: &mut Context,
+        queue: Option<&Queue>,
+        sends: &[ForwardedSend],
+    ) {
+        let Some(queue) = queue else { return };
+        let sends = &sends[..sends.len().min(MAX_SENDS - self.sends.len())];
+        self.stored_ids.store(cx, queue, sends);
+
+        for send in sends {
+            let at = self
+                .sends
+                .partition_point(|other| other.sequence < send.sequence);
+            self.sends.insert(at, *send);
+        }
+    }
+
+    /// Notes the messages whose ids are among those that the home passes on. This node may become the
+    /// home before they can leave.
+    pub(super) fn note_duplicates(&mut self, is_known: impl Fn(DuplicateId) -> bool) {
+        for send in &self.sends {
+            if matches!(send.identity, Some(Identity::Id(id)) if is_known(id)) {
+                self.duplicates.insert(send.sequence);
+            }
+        }
+    }
+
+    /// Drops the noted duplicates that are not in transit. Their confirms go out as usual.
+    pub(super) fn drop_duplicates(&mut self, env: &mut Env<'_>) {
+        if self.duplicates.is_empty() {
             return;
         }
-        let at = self
-            .sends
-            .partition_point(|other| other.sequence < send.sequence);
-        self.sends.insert(at, send);
+
+        // One that was taken back in doubt counts as delivered, and may be the only copy.
+        self.duplicates.retain(|sequence| {
+            let entry = env
+                .queue()
+                .and_then(|queue| queue.indexed().entry(*sequence));
+            entry.is_some_and(|entry| entry.deliveries == 0)
+        });
+        let remover = Remover {
+            keep: Keep::Never,
+            ..Remover::default()
+        };
+        let sequences = Vec::from_iter(self.duplicates.iter().copied());
+        env.queues
+            .operator(env.cx)
+            .delete_entries(env.id, &sequences, &remover);
     }
 
     /// Holds a reply until the home has its messages. `queue` is `None` if that was deleted.
@@ -189,7 +235,10 @@ impl Unconfirmed {
 
     /// Releases all replies, because there is no home to wait for.
     pub(super) fn release_all(&mut self, cx: &mut Context) {
-        self.release(cx, Sequence::MAX);
+        // The ids that a restart has recovered are here before the cluster is configured.
+        if cx.network.cluster.is_some() || !self.waiters.is_empty() {
+            self.release(cx, Sequence::MAX);
+        }
     }
 
     fn release(&mut self, cx: &mut Context, unsent: Sequence) {
@@ -208,6 +257,7 @@ impl Unconfirmed {
 
         let left = self.sends.partition_point(|send| send.sequence < unsent);
         self.sends.drain(..left);
+        self.stored_ids.release(cx, unsent);
         if self.waiters.is_empty() {
             self.refused.clear();
         }

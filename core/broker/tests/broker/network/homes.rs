@@ -1,6 +1,7 @@
 //! Exclusive consumers, groups, last values and duplicate ids across the nodes of a cluster.
 
 mod bridges;
+mod duplicates;
 mod failures;
 mod freed_ids;
 mod generations;

@@ -5,7 +5,7 @@ use super::{Role, Visit, has_entries};
 use crate::lanes::Env;
 use crate::lanes::queue_lanes::QueueLanes;
 use packhorse_lane::wire::Frame;
-use packhorse_model::{BrokerId, DuplicateId};
+use packhorse_model::{BrokerId, DuplicateId, SortedSet};
 use packhorse_queue::{KnownIds, Queue};
 
 const IDS_PER_FRAME: usize = 4096;
@@ -79,12 +79,23 @@ pub(in crate::lanes) fn announce_freed(
     {
         env.queues
             .unchecked_ids()
-            .add_queue(&mut env.cx.storage, env.id);
+            .exempt_all(&mut env.cx.storage, env.id);
     }
 }
 
 /// Adds the ids that a former home has sent, each with its age in milliseconds, or frees them.
-pub(in crate::lanes) fn import(env: &mut Env<'_>, ids: &[([u8; 16], u64)]) {
+pub(in crate::lanes) fn import(
+    queue_lanes: &mut QueueLanes,
+    env: &mut Env<'_>,
+    ids: &[([u8; 16], u64)],
+) {
+    if !queue_lanes.unconfirmed.is_empty() && !env.queues.unchecked_ids().covers_all(env.id) {
+        let known = ids.iter().filter(|(_, age_ms)| *age_ms != FREED_AGE_MS);
+        let known = SortedSet::from_iter(known.map(|(id, _)| *id));
+        let is_known = |id: DuplicateId| known.contains(&id.0);
+        queue_lanes.unconfirmed.note_duplicates(is_known);
+    }
+
     for &(id, age_ms) in ids {
         if age_ms == FREED_AGE_MS {
             env.queues.lend(env.cx, env.id, |queue, turn, _| {

@@ -331,9 +331,8 @@ impl Home {
             restrictions.send_policy.lends = true;
             restrictions.admits_all =
                 rejects || (!drops && heard.is_some_and(|report| report.sends_accepted));
-            if deduplicates && heard.is_some_and(|report| !report.may_repeat) {
-                restrictions.intake = Intake::Deduplicated;
-            }
+            restrictions.deduplicates =
+                deduplicates && heard.is_some_and(|report| !report.may_repeat);
 
             restrictions.report.is_home = true;
             restrictions.report.is_exclusive = self.holder.is_some();
@@ -410,12 +409,13 @@ impl Home {
             (Some(to), Some(next_sequence)) if can_finish => {
                 let successor = to.session.peer();
                 let follows_clients = near_clients == Some(successor);
+                // A new successor gets the ids of all present messages, so all must reach it on loan.
+                let running = self.handover.filter(|_| before == Some(successor));
                 Some(Handover {
                     successor,
-                    below: self
-                        .handover
-                        .map_or(next_sequence, |handover| handover.below),
-                    is_closed: follows_clients || self.is_closed(),
+                    below: running.map_or(next_sequence, |handover| handover.below),
+                    is_closed: follows_clients
+                        || running.is_some_and(|handover| handover.is_closed),
                 })
             }
             _ => None,

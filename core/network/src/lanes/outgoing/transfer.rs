@@ -260,10 +260,21 @@ impl Outgoing {
             Content::Large { id, .. } => (&[][..], Some(Place::File(id))),
         };
 
+        let send = match rules.send_policy.scope {
+            Scope::NotLentBy(_) => unconfirmed.send_of(env, message.sequence),
+            _ => None,
+        };
+        let id = match send.and_then(|send| send.identity) {
+            Some(Identity::Id(id)) => Some(id.0),
+            Some(Identity::Number(_)) | None => None,
+        };
+
         // An overlay, even an empty one, keeps the home node from dropping the message as a
         // duplicate.
         let mut overlay = message.overlay;
-        if env.queues.unchecked_ids().covers(env.id, &message.head) {
+        let unchecked = env.queues.unchecked_ids();
+        if unchecked.covers(env.id, &message.head) && (id.is_none() || unchecked.covers_all(env.id))
+        {
             overlay.get_or_insert_default();
         }
 
@@ -288,17 +299,9 @@ impl Outgoing {
         };
         // The target uses the stamp to deduct the time in transit from the time to live.
         let stamp_ms = (transfer.head.ttl_ms != 0).then(|| env.now_ms());
-        let send = match rules.send_policy.scope {
-            Scope::NotLentBy(_) => unconfirmed.send_of(env, message.sequence),
-            _ => None,
-        };
         let body = match send {
             None => ToTarget::Transfer(transfer),
             Some(send) => {
-                let id = match send.identity {
-                    Some(Identity::Id(id)) => Some(id.0),
-                    Some(Identity::Number(_)) | None => None,
-                };
                 let is_refusable = send.sender.is_some();
                 if is_refusable {
                     self.refusable.push_back(Refusable {
