@@ -115,6 +115,18 @@ impl<'a> Frame<'a> {
         Ok(Some((frame, bytes)))
     }
 
+    /// Moves bytes from `stream` to the `start` of a frame, until that is complete or `stream` is empty.
+    pub fn complete(start: &mut Vec<u8>, stream: &mut &[u8]) {
+        // The first pass may complete only the length.
+        for _ in 0..2 {
+            let length = u32::decode(start).map_or(0, |length| length as usize);
+            let missing = (LENGTH_BYTES + length).saturating_sub(start.len());
+            let (piece, rest) = stream.split_at(missing.min(stream.len()));
+            start.extend_from_slice(piece);
+            *stream = rest;
+        }
+    }
+
     /// Returns the stamp in the bytes that [`Frame::read`] returned for a frame.
     pub fn stamp_ms(bytes: &[u8]) -> Option<u64> {
         let mut rest = bytes.get(LENGTH_BYTES..)?;

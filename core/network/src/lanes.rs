@@ -351,7 +351,7 @@ impl Lanes {
             LanesMail::Defined(defined) => self.topics.defined = Some(defined),
             LanesMail::DiscardStranded(id) => self.discard_stranded(cx, queues, id),
 
-            LanesMail::Received(session, bytes) => self.on_received(host, session, bytes),
+            LanesMail::Received(session, bytes) => self.on_received(host, session, &bytes),
             LanesMail::Accepted(session) => self.on_accepted(cx, queues, session),
             LanesMail::Up(session) => {
                 plain::create_pulled_queues(cx, topology, &session);

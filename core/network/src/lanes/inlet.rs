@@ -68,26 +68,28 @@ impl Lanes {
 
     /// Handles the complete frames among the received bytes, and keeps the rest for the next call.
     /// Closes the connection if a frame is malformed.
-    pub(super) fn on_received(&mut self, host: &mut Host<'_>, id: SessionRef, mut bytes: Vec<u8>) {
+    pub(super) fn on_received(&mut self, host: &mut Host<'_>, id: SessionRef, bytes: &[u8]) {
         let inlet = self.inlets.entry(id).or_default();
         if inlet.failed {
             return;
         }
 
-        if !inlet.partial.is_empty() {
-            inlet.partial.extend_from_slice(&bytes);
-            bytes = std::mem::take(&mut inlet.partial);
+        let mut partial = std::mem::take(&mut inlet.partial);
+        let mut rest = bytes;
+        let mut result = Ok(());
+        if !partial.is_empty() {
+            Frame::complete(&mut partial, &mut rest);
+            let mut unread = &partial[..];
+            result = self.split(host, id, &mut unread);
+            if unread.is_empty() {
+                partial = Vec::new();
+            }
         }
-        let mut rest = &bytes[..];
-        let result = self.split(host, id, &mut rest);
+        let result = result.and_then(|()| self.split(host, id, &mut rest));
 
         let inlet = self.inlets.entry(id).or_default();
-        let consumed_nothing = rest.len() == bytes.len();
-        inlet.partial = if consumed_nothing {
-            bytes
-        } else {
-            rest.to_vec()
-        };
+        partial.extend_from_slice(rest);
+        inlet.partial = partial;
         if let Err(malformed) = result {
             inlet.failed = true;
             let why = Stall::new("protocol-error", format!("a lane frame has an {malformed}"));

@@ -115,6 +115,7 @@ pub(super) struct Reports {
     sent: Option<(QueueId, OrderReport)>,
     pub(super) heard_usage: Usage,
     pub(super) sent_usage: Usage,
+    pub(super) usage_sent_ms: u64,
 }
 
 impl Pairing {

@@ -8,6 +8,18 @@ use packhorse_lane::wire::{Frame, Usage};
 use packhorse_model::BrokerId;
 use packhorse_queue::{Borrowed, Queue};
 
+/// The time between reports of usage that changes little.
+const MINOR_CHANGE_MS: u64 = 50;
+
+/// Returns whether a change is below an eighth of the queue's free capacity.
+fn is_minor_change(queue: &Queue, before: Usage, after: Usage) -> bool {
+    let (free_messages, free_bytes) = queue.capacity().free_capacity();
+    let is_minor = |change: u64, free: Option<u64>| free.is_none_or(|free| change < free / 8);
+    before.is_awaited == after.is_awaited
+        && is_minor(before.messages.abs_diff(after.messages), free_messages)
+        && is_minor(before.bytes.abs_diff(after.bytes), free_bytes)
+}
+
 /// Returns whether a queue has limits at which producers wait or are refused.
 fn stops_producers(queue: &Queue) -> bool {
     queue.capacity().limited() && !queue.capacity().drops_oldest()
@@ -80,8 +92,11 @@ impl Visit<'_, '_> {
         };
 
         let to = &mut self.queue_lanes.pairings[at];
-        if to.reports.sent_usage != usage {
+        let sent = to.reports.sent_usage;
+        let due_ms = to.reports.usage_sent_ms + MINOR_CHANGE_MS;
+        if sent != usage && (!is_minor_change(queue, sent, usage) || self.env.has_reached(due_ms)) {
             to.reports.sent_usage = usage;
+            to.reports.usage_sent_ms = self.env.now_ms();
             let target = to.remote_id;
             let frame = Frame::Usage { target, usage };
             self.env.shared.outlets.send(Some(to.session.id), &frame);
