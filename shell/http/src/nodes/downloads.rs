@@ -132,7 +132,7 @@ impl Drop for Export {
 
 impl Export {
     /// Chooses the nodes to export, and keeps messages from moving between them. The home comes
-    /// first, and the others add what their consumers hold.
+    /// last, because the messages that it has lent are the oldest.
     async fn hold_queue(&mut self, queue: String, location: &Location) {
         if !matches!(location, Location::Spread) {
             (self.nodes, _) = gathering::roll_call(&self.nodes, &queue).await;
@@ -141,7 +141,7 @@ impl Export {
         let mut order = self.nodes.all();
         if let Location::Home(gathering) = location {
             order.retain(|node| *node != gathering.home);
-            order.insert(0, gathering.home.clone());
+            order.push(gathering.home.clone());
         }
         self.pending = order.into();
         self.hold = Some(ClusterHold::begin(self.nodes.clone(), Some(queue)).await);
