@@ -103,8 +103,9 @@ fn in_use(kind: QueueKind, name: &str, node: &str, usage: Usage) -> Refusal {
         _ => format!("holds {messages} messages and has {consumers} consumers"),
     };
 
-    let detail =
-        format!("{kind} \"{name}\" {contents} on node {node}; delete with force to lose them");
+    let detail = format!(
+        "{kind} \"{name}\" {contents} on node {node} alone; delete with force to lose the messages on all nodes"
+    );
     conflict(in_use_code(kind), detail)
 }
 
