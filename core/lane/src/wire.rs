@@ -73,6 +73,8 @@ wire_enum! {
         12 => Echo { shard: u16, offset: u64 },
         /// From a queue with limits to the one of the same name on another node.
         13 => Usage { target: QueueId, usage: Usage },
+        /// To a queue's home: the ascending ranges of its sequence numbers that the sender still has.
+        14 => Borrowed { target: QueueId, ranges: Vec<(u64, u64)> },
     }
 }
 

@@ -70,7 +70,7 @@ use packhorse_model::{
     BrokerId, LaneId, Overlay, QueueId, Sequence, ShardId, SortedMap, SortedSet,
 };
 use packhorse_queue::Queue;
-use packhorse_store::{LaneOp, Meta, Op, RecoveredLane};
+use packhorse_store::{LaneOp, Meta, Op, RecoveredLane, is_loan_lane};
 use queue_lanes::QueueLanes;
 use std::sync::Arc;
 use topics::TopicExchange;
@@ -233,7 +233,9 @@ impl Lanes {
                 queue.lanes_mut().recover_lane(lane, turn)
             });
         self.at(host, lane.id.queue, |queue_lanes, env| {
-            queue_lanes.recover(env, lane)
+            if !is_loan_lane(lane.id) {
+                queue_lanes.recover(env, lane)
+            }
         });
     }
 

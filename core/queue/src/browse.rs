@@ -12,6 +12,7 @@ use crate::context::Context;
 use crate::entry::State;
 use crate::footprint::Empty;
 use crate::input::{Deliver, Effect};
+use crate::lanes::Lanes;
 use crate::list::Seen;
 use crate::matching::Contents;
 use crate::options::ConsumerOptions;
@@ -159,6 +160,7 @@ pub(crate) struct Browsing<'a, 't> {
     pub(crate) cx: Context<'a, 't>,
     pub(crate) contents: &'a mut dyn Contents,
     pub(crate) relocations: &'a Relocations,
+    pub(crate) lanes: &'a Lanes,
     /// From this sequence number on, a commit in progress may still add entries.
     pub(crate) first_drawn: Option<Sequence>,
 }
@@ -255,7 +257,9 @@ impl Browsing<'_, '_> {
                     !browser.options.skips_acquired
                         && !self.relocations.contains(level, slot.sequence)
                 }
-                State::Moving => browser.options.sees_moving,
+                State::Moving => {
+                    browser.options.sees_moving && self.lanes.loan_lane_of(slot.sequence).is_none()
+                }
                 _ => false,
             };
             let (sequence, place) = match list.visible(from, below, steps, shows_unsettled) {

@@ -15,6 +15,7 @@ use crate::counts::measure_bodies;
 use crate::dispatch::Dispatcher;
 use crate::duplicates::Duplicates;
 use crate::footprint::Lazy;
+use crate::lanes::Lanes;
 use crate::marks::Marks;
 use crate::matching::Contents;
 use crate::operator::Commands;
@@ -36,6 +37,7 @@ pub(crate) struct DispatchPass<'a, 't> {
     pub(crate) relocations: &'a mut Lazy<Relocations>,
     pub(crate) commands: &'a mut Lazy<Commands>,
     pub(crate) browsers: &'a mut Lazy<Browsers>,
+    pub(crate) lanes: &'a Lazy<Lanes>,
     /// The queue's cached result of [`Activity::has_pending_work`].
     pub(crate) has_pending_work: &'a mut bool,
     pub(crate) paused: bool,
@@ -199,6 +201,7 @@ impl<'t> DispatchPass<'_, 't> {
             relocations: self.relocations,
             commands: self.commands,
             browsers: self.browsers,
+            lanes: self.lanes,
         }
     }
 }

@@ -13,6 +13,7 @@
 mod arrive;
 mod cursor;
 mod leave;
+mod lent;
 mod resolve;
 mod view;
 
@@ -21,7 +22,7 @@ pub use arrive::{Arrival, Arrived};
 pub(crate) use cursor::Returns;
 pub use cursor::{Backlog, LaneCursor};
 pub use leave::{Departed, Departure, Departures};
-pub use resolve::{Reclaim, Resolved};
+pub use resolve::{Receiver, Reclaim, Resolved};
 pub use view::LanesMut;
 
 use crate::entry::{Event, State};
@@ -32,18 +33,21 @@ use crate::input::Turn;
 use crate::slot::Slot;
 use core::ops::Range;
 use packhorse_model::{LaneId, Sequence, SortedMap};
-use packhorse_store::{Handover, HandoverRun, OriginRun, RecoveredLane, Runs};
+use packhorse_store::{Handover, HandoverRun, OriginRun, RecoveredLane, Runs, is_loan_lane};
 
 /// The handovers of a queue that no peer has answered yet.
 #[derive(Debug, Default)]
 pub struct Lanes {
     /// Unanswered handovers by lane and epoch. No value is empty.
     handovers: SortedMap<(LaneId, u64), Runs<Handover>>,
+    /// How many of those entries are [lent](lent), and the length of their contents.
+    lent: (u64, u64),
 }
 
 impl Empty for Lanes {
     const EMPTY: &'static Lanes = &Lanes {
         handovers: SortedMap::new(),
+        lent: (0, 0),
     };
 }
 
@@ -92,14 +96,16 @@ impl Lanes {
         };
         self.handovers
             .iter()
-            .find(|(_, runs)| runs.iter_from(0).any(is_match))
+            .find(|((lane, _), runs)| !is_loan_lane(*lane) && runs.iter_from(0).any(is_match))
             .map(|((lane, _), _)| *lane)
     }
 
-    /// Returns the handovers of all moving entries, with their lanes and epochs.
+    /// Returns the handovers of all moving entries that are not lent, with their lanes and epochs.
     pub fn moving_runs(&self) -> impl Iterator<Item = (LaneId, u64, &HandoverRun)> {
         self.handovers.iter().flat_map(|(&(lane, epoch), runs)| {
-            let moving = runs.iter_from(0).filter(|run| run.tag == Handover::Moving);
+            let moving = runs
+                .iter_from(0)
+                .filter(move |run| run.tag == Handover::Moving && !is_loan_lane(lane));
             moving.map(move |run| (lane, epoch, run))
         })
     }
@@ -130,7 +136,10 @@ impl Lanes {
                 }
                 if run.tag == Handover::Moving {
                     for sequence in sequences(run) {
-                        recover_moving(entries, sequence, turn);
+                        let length = recover_moving(entries, sequence, turn);
+                        if is_loan_lane(lane.id) {
+                            self.lent = (self.lent.0 + 1, self.lent.1 + length);
+                        }
                     }
                 }
             }
@@ -166,8 +175,8 @@ fn sequences(run: &HandoverRun) -> impl Iterator<Item = Sequence> {
     run.keys().map(|number| run.value_of(number))
 }
 
-/// Puts a recovered entry back into the state `Moving`.
-fn recover_moving(entries: &mut IndexedEntries, sequence: Sequence, turn: &mut Turn<'_>) {
+/// Puts a recovered entry back into the state `Moving`, and returns the length of its content.
+fn recover_moving(entries: &mut IndexedEntries, sequence: Sequence, turn: &mut Turn<'_>) -> u64 {
     let was_delayed = matches!(entries.find_live(sequence), Some((.., State::Scheduled)));
     entries.end_delay(sequence, turn);
 
@@ -178,4 +187,5 @@ fn recover_moving(entries: &mut IndexedEntries, sequence: Sequence, turn: &mut T
     if was_delayed {
         leave::keep_delay(entries, level, place);
     }
+    entries.slot(level, place).packed.length()
 }

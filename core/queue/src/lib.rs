@@ -106,7 +106,7 @@ pub use input::{Answer, Deliver, DeliveryKey, Effect, Enqueue, Gathered, Input, 
 pub use inspect::EntryView;
 pub use lanes::{
     Arrival, Arrived, Backlog, Departed, Departure, Departures, LaneCursor, Lanes, LanesMut,
-    Reclaim, Resolved,
+    Receiver, Reclaim, Resolved,
 };
 pub use latency::{Histogram, Latency};
 pub use limits::{Capacity, Limit, OpenWork, Overflow};

@@ -314,6 +314,14 @@ impl Capacity {
         !may_drop && self.full_for(length).is_none()
     }
 
+    /// Returns whether an entry of `length` bytes stays within the limits together with these
+    /// `(messages, bytes)` of another node.
+    pub fn fits_beside(&self, elsewhere: (u64, u64), length: u64) -> bool {
+        let (messages, bytes) = self.usage();
+        let usage = (messages + elsewhere.0, bytes + elsewhere.1);
+        self.limits.exceeded_by(usage, length).is_none()
+    }
+
     /// Returns what [`Capacity::set_downstream`] has set.
     pub fn downstream(&self) -> (u64, u64) {
         (self.downstream.messages, self.downstream.bytes)

@@ -8,6 +8,7 @@ use crate::context::Context;
 use crate::dispatch::Progress;
 use crate::entry::State;
 use crate::footprint::Lazy;
+use crate::lanes::Lanes;
 use crate::marks::Marks;
 use crate::matching::{Contents, supersede};
 use crate::operator::Commands;
@@ -32,6 +33,7 @@ pub(crate) struct PendingWork<'a, 't> {
     pub(crate) relocations: &'a mut Lazy<Relocations>,
     pub(crate) commands: &'a mut Lazy<Commands>,
     pub(crate) browsers: &'a mut Lazy<Browsers>,
+    pub(crate) lanes: &'a Lazy<Lanes>,
 }
 
 impl PendingWork<'_, '_> {
@@ -72,6 +74,7 @@ impl PendingWork<'_, '_> {
             cx: self.cx,
             contents: self.contents,
             relocations: self.relocations,
+            lanes: self.lanes,
             first_drawn,
         };
         browsing.show_all(browsers)

@@ -392,6 +392,7 @@ impl Queue {
             relocations: &mut self.relocations,
             commands: &mut self.commands,
             browsers: &mut self.browsers,
+            lanes: &self.lanes,
             has_pending_work: &mut self.has_pending_work,
             paused: self.paused,
         };
@@ -610,9 +611,15 @@ impl Queue {
 
     // Queries: the queue as a whole.
 
-    /// Returns the queue's statistics.
+    /// Returns the queue's statistics. Lent entries count on the node that has borrowed them.
     pub fn stats(&self) -> Stats {
-        self.activity().stats()
+        let mut stats = self.activity().stats();
+        let (lent, lent_bytes) = self.lanes.lent();
+        stats.moving -= lent;
+        stats.depth -= lent;
+        stats.bytes -= lent_bytes;
+        stats.moved_total += lent;
+        stats
     }
 
     /// The number of ready entries.

@@ -10,7 +10,23 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use core::ops::Range;
-use packhorse_model::LaneId;
+use packhorse_model::{BrokerId, LaneId, LaneRole, QueueId};
+
+/// Returns the lane whose handovers are the entries that a queue keeps while it has lent them to
+/// `borrower`. It carries no messages, and leads to the id that no queue has.
+pub fn loan_lane(queue: QueueId, borrower: BrokerId) -> LaneId {
+    LaneId {
+        queue,
+        role: LaneRole::Source,
+        peer: borrower,
+        peer_queue: QueueId(0),
+    }
+}
+
+/// Returns whether a lane is one from [`loan_lane`].
+pub fn is_loan_lane(lane: LaneId) -> bool {
+    lane == loan_lane(lane.queue, lane.peer)
+}
 
 /// The state of entries that were handed to a peer without an answer so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

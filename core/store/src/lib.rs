@@ -51,7 +51,10 @@ pub use event::{
     RecoveredProducer, StoreStatus,
 };
 pub use import::{ImportTarget, Importer};
-pub use lane::{Handover, HandoverRun, LaneOp, OriginRun, RecoveredEpoch, RecoveredLane};
+pub use lane::{
+    Handover, HandoverRun, LaneOp, OriginRun, RecoveredEpoch, RecoveredLane, is_loan_lane,
+    loan_lane,
+};
 #[cfg(feature = "memory")]
 pub use memory::{Memory, MemoryStore};
 pub use meta::{Meta, MetaKind};

@@ -248,7 +248,7 @@ impl Op {
                 Some(MetaKind::ForwardedIds) => meta.value.is_some(),
                 _ => true,
             },
-            Op::Lane(op) => !matches!(op.1, LaneOp::Release { .. }),
+            Op::Lane(op) => !matches!(op.1, LaneOp::Release { .. }) && !crate::is_loan_lane(op.0),
             Op::Relocate { .. }
             | Op::Reinsert { .. }
             | Op::ClearMarks { .. }

@@ -9,6 +9,7 @@ use packhorse_engine::command::{
 };
 use packhorse_engine::storage::Client;
 use packhorse_model::{Content, DeadLetter, LargeId, Sequence, SortedMap};
+use packhorse_queue::entry::State;
 use packhorse_queue::{EntryView, Queue};
 use packhorse_session::services::routed_letter;
 use packhorse_store::Loaded;
@@ -190,7 +191,10 @@ impl Executor<'_> {
             }
 
             slice.scanned += 1;
-            if !includes(scan, &entry) {
+            // A lent message is listed on the node that has borrowed it.
+            let is_lent = entry.state == State::Moving
+                && queue.lanes().loan_lane_of(entry.sequence).is_some();
+            if is_lent || !includes(scan, &entry) {
                 continue;
             }
 

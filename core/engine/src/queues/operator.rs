@@ -291,7 +291,7 @@ impl Operator<'_> {
             return Err(super::seals::being_deleted(queue).error);
         }
         let is_taken = if must_fit {
-            queue.capacity().fits(length)
+            self.driver.remote_homes.fits(queue, length)
         } else {
             queue.capacity().takes(length)
         };

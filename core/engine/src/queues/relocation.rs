@@ -445,7 +445,7 @@ impl Driver {
         if let Some(slot) = self.slots.find(id)
             && self.slots.admission(slot) == Admission::Open
             && self.slots[slot].capacity().takes(content.length())
-            && (!must_fit || self.slots[slot].capacity().fits(content.length()))
+            && (!must_fit || self.remote_homes.fits(&self.slots[slot], content.length()))
             && !id.is_transient()
         {
             // A body that the store lacks has come with the mail, and goes into this shard's cache.

@@ -108,6 +108,8 @@ pub struct RemoteHomes {
     next_shared: u64,
     /// For each queue, its next sequence number when a message last had a known identity.
     repeated_below: SortedMap<QueueId, Sequence>,
+    /// The messages and bytes at the home of each queue that drops its oldest.
+    usage_at_home: SortedMap<QueueId, (u64, u64)>,
 }
 
 impl RemoteHomes {
@@ -129,7 +131,25 @@ impl RemoteHomes {
         } else {
             self.queues.remove(&queue);
             self.repeated_below.remove(&queue);
+            self.usage_at_home.remove(&queue);
         }
+    }
+
+    /// Notes the `(messages, bytes)` at the home of a queue that drops its oldest.
+    pub fn set_usage_at_home(&mut self, queue: QueueId, usage: (u64, u64)) {
+        if self.contains(queue) {
+            self.usage_at_home.insert(queue, usage);
+        }
+    }
+
+    /// Returns whether an entry of `length` bytes pushes no other out of a queue, here or at its home.
+    pub(super) fn fits(&self, queue: &Queue, length: u64) -> bool {
+        let capacity = queue.capacity();
+        let at_home = self.usage_at_home.get(&queue.id());
+        capacity.fits(length)
+            && at_home.is_none_or(|usage| {
+                !capacity.drops_oldest() || capacity.fits_beside(*usage, length)
+            })
     }
 
     /// Notes that a message has the identity of one that `queue` has taken before.

@@ -199,7 +199,9 @@ impl QueueLanes {
             // A message that moves between two nodes of one database takes no more space, and
             // consumers must be able to drain it from any node.
             let is_same_store = env.cx.network.shares_database && pairing.is_node();
-            let lacks_space = pressure.low_space && !is_same_store;
+            // Nor does a message that returns to its lender, which has kept it.
+            let is_return = pairing.restrictions.intake == Intake::Returned;
+            let lacks_space = pressure.low_space && !is_same_store && !is_return;
 
             let shortage = if lacks_space {
                 Some(Shortage::Disk)

@@ -19,9 +19,10 @@ use packhorse_model::{
     QueueName, Sequence, planted,
 };
 use packhorse_queue::entry::State;
-use packhorse_queue::{Arrival, Arrived, Enqueue, Limit, Queue};
+use packhorse_queue::{Arrival, Arrived, Enqueue, Limit, Queue, Reclaim};
 use packhorse_store::{LaneOp, RecoveredLane, Ticket};
 use std::collections::VecDeque;
+use std::iter;
 
 #[derive(Debug)]
 pub(super) struct Incoming {
@@ -321,8 +322,13 @@ impl Incoming {
             transfer.overlay = None;
         }
 
-        if self.has_overtaken_confirm(env, transfer.home_sequence, outgoing) {
+        let is_lent = self.is_lent(env, &transfer);
+        if !is_lent && self.has_overtaken_confirm(env, transfer.home_sequence, outgoing) {
             return self.refuse(env, MessageRefusal::Busy);
+        }
+        let storage = &env.cx.storage;
+        if is_lent && (storage.pressure().low_space || !storage.can_store(self.last_bytes)) {
+            return self.reuse_lent(env, &transfer);
         }
 
         // Only another node of the cluster may hand over a message that is still delayed.
@@ -348,6 +354,37 @@ impl Incoming {
         };
 
         self.begin_upload(env, transfer, length, checks_duplicate, checks.id);
+    }
+
+    /// Returns whether a message comes back from a loan, and the queue has kept it.
+    #[inline]
+    fn is_lent(&self, env: &Env<'_>, transfer: &Transfer<'_>) -> bool {
+        Origin::lender(transfer.route) == Some(env.broker())
+            && env.is_lent_to(self.id.peer, transfer.home_sequence)
+    }
+
+    /// Takes a returning message without storing it again, because the disk is full. The attempts that it
+    /// has used on the other node are not counted.
+    #[cold]
+    fn reuse_lent(&mut self, env: &mut Env<'_>, transfer: &Transfer<'_>) {
+        let sequence = transfer.home_sequence;
+        let how = match transfer.deliveries {
+            0 => Reclaim::Plain,
+            _ => Reclaim::InDoubt,
+        };
+        env.reclaim_lent(self.id.peer, sequence..sequence + 1, how);
+        self.pass_over(env, transfer.epoch, transfer.number);
+    }
+
+    /// Counts a message as arrived without storing it, so that the source gets its confirm.
+    fn pass_over(&mut self, env: &mut Env<'_>, epoch: u64, number: u64) {
+        let arrival = LaneOp::Arrive {
+            epoch,
+            floor: number.saturating_add(1),
+            origins: Vec::new(),
+        };
+        env.write(self.id, arrival);
+        self.target.arrive();
     }
 
     /// Returns why a full home rejects a client's message, if it does. A duplicate is confirmed instead.
@@ -473,7 +510,11 @@ impl Incoming {
                 && via.is_same_generation()
                 && !may_miss_deletion(env, via)
         }) && transfer.number < self.granted;
-        if is_allowed && fits && !env.queues.is_sealed(env.id) && env.cx.storage.can_store(length) {
+        let is_return = || Origin::lender(transfer.route) == Some(env.broker());
+        let has_space = env.cx.storage.can_store(length)
+            || self.is_lent(env, transfer)
+            || (is_return() && !transfer.head.persistent());
+        if is_allowed && fits && has_space && !env.queues.is_sealed(env.id) {
             None
         } else {
             Some(MessageRefusal::Busy)
@@ -510,15 +551,8 @@ impl Incoming {
                 .publisher()
                 .is_repeated(env.cx, env.id, id, head.persistent())
         {
-            // The duplicate is dropped but counts as arrived, so that the source gets its confirm.
             env.cx.storage.discard(&payload);
-            let arrival = LaneOp::Arrive {
-                epoch,
-                floor: number.saturating_add(1),
-                origins: Vec::new(),
-            };
-            env.write(self.id, arrival);
-            return self.target.arrive();
+            return self.pass_over(env, epoch, number);
         }
 
         env.queues
@@ -533,6 +567,12 @@ impl Incoming {
         };
 
         // A message that returns to this queue gets its old position back, if that is free.
+        if self.is_returning {
+            env.release_lent(
+                self.id.peer,
+                iter::once(origin_sequence..origin_sequence.saturating_add(1)),
+            );
+        }
         let occupant = self.occupant(env, origin_sequence);
         let resumes_position = self.is_returning && occupant.is_none();
         // The occupant may be a copy that was reclaimed in doubt, and is delivered first.

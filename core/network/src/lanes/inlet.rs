@@ -302,6 +302,10 @@ impl Lanes {
                 }
             }),
 
+            Frame::Borrowed { target, ranges } => self.at(host, target, |queue_lanes, env| {
+                queue_lanes.on_borrowed(env, from, &ranges)
+            }),
+
             Frame::DuplicateIds { target, ids } if from.is_cluster() => {
                 // A message of this turn may have one of the ids.
                 self.take_sends(host.cx, host.queues);
@@ -429,6 +433,7 @@ fn local_queue(topology: &Topology, frame: &Frame<'_>) -> Option<QueueId> {
         | Frame::OrderStatus { target: queue, .. }
         | Frame::Consumers { target: queue, .. }
         | Frame::Usage { target: queue, .. }
+        | Frame::Borrowed { target: queue, .. }
         | Frame::ToSource { source: queue, .. } => Some(*queue),
         Frame::Advert(Advert {
             kind: replies::ADVERT_KIND,

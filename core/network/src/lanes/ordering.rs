@@ -14,6 +14,7 @@ pub(super) mod duplicate_ids;
 mod gathering;
 mod home;
 mod in_transit;
+mod lent;
 mod loans;
 mod tenure;
 mod usage;
@@ -285,6 +286,7 @@ impl OrderState {
 
         let ends_all_loans = !is_homed || matches!(self.role, Role::Follower { .. });
         self.loans.update(visit, ends_all_loans);
+        visit.end_lent(&self.loans);
         self.borrowings.update(visit);
 
         if !self.awaits_log(visit.env.cx) {
@@ -356,6 +358,7 @@ impl OrderState {
                     self.expects_home = heard.hands_over;
                 }
 
+                visit.report_borrowed(home);
                 self.borrowings.return_messages(visit, home);
                 self.recall.answer(visit, home);
                 if self.expects_home {

@@ -13,7 +13,7 @@ use packhorse_lane::wire::{
 };
 use packhorse_lane::{Action, Phase, Source, SourceAction, SourceRecord};
 use packhorse_model::{LaneId, QueueName, Sequence};
-use packhorse_queue::{Actor, Limit, Queue, Reclaim};
+use packhorse_queue::{Actor, Limit, Queue, Receiver, Reclaim};
 use packhorse_store::{LaneOp, RecoveredLane};
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -57,6 +57,8 @@ pub(super) struct Outgoing {
     pub(super) bounced_ms: Option<u64>,
     /// The lane has sent a lent message for which the loan has yet to be recorded.
     pub(super) has_lent: bool,
+    /// The target borrows the messages that it confirms now.
+    pub(super) is_to_borrower: bool,
     /// The bridge of the latest session, unless that led to another node of the cluster.
     bridge: Option<Actor>,
     source: Source,
@@ -83,6 +85,7 @@ impl Outgoing {
             waiting_since_ms: 0,
             bounced_ms: None,
             has_lent: false,
+            is_to_borrower: false,
             bridge: None,
             source: Source::default(),
             credit: Credit::default(),
@@ -501,12 +504,14 @@ impl Outgoing {
                 Action::Write(SourceRecord::Left(epoch, numbers)) => {
                     let is_to_node = env.cx.members.others.contains_key(&self.id.peer);
                     let left = env.queues.change(env.cx, env.id, |queue, turn, _| {
-                        let left = match &self.bridge {
-                            Some(bridge) => queue
-                                .lanes_mut()
-                                .forwarded(bridge, self.id, epoch, numbers, turn),
-                            None => queue.lanes_mut().left(self.id, epoch, numbers, turn),
+                        let receiver = match &self.bridge {
+                            Some(bridge) => Receiver::Bridge(bridge),
+                            None if self.is_to_borrower => Receiver::Borrower,
+                            None => Receiver::Node,
                         };
+                        let left = queue
+                            .lanes_mut()
+                            .left_to(receiver, self.id, epoch, numbers, turn);
                         if is_to_node {
                             queue.lanes_mut().count_transfers_out(left.count);
                         }

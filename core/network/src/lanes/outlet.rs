@@ -254,7 +254,8 @@ impl Outlets {
                     body: ToSource::Credit(_) | ToSource::Written { .. },
                     ..
                 }
-                | Frame::Usage { .. } => false,
+                | Frame::Usage { .. }
+                | Frame::Borrowed { .. } => false,
                 _ => true,
             };
         }

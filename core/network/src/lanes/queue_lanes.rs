@@ -398,13 +398,17 @@ impl QueueLanes {
         target: QueueId,
         body: ToSource,
     ) {
+        let is_to_borrower = self.keeps_lent_to(from.peer());
         let lane = self
             .outgoing
             .iter_mut()
             .find(|lane| (lane.id.peer, lane.id.peer_queue) == (from.peer(), target));
 
         match (lane.filter(|lane| lane.is_open()), body) {
-            (Some(lane), body) => lane.on_frame(env, from.id, body, &mut self.unconfirmed),
+            (Some(lane), body) => {
+                lane.is_to_borrower = is_to_borrower;
+                lane.on_frame(env, from.id, body, &mut self.unconfirmed)
+            }
 
             // The target takes the lane to be open, so the frame that closed it was lost with its
             // connection. Send that again.
@@ -450,6 +454,7 @@ impl QueueLanes {
             messages,
             ..
         } = abandonment;
+        *messages += env.reclaim_from_lost(*peer);
         for mut lane in self.outgoing.extract_if(.., |lane| lane.id.peer == *peer) {
             *messages += lane.reclaim_in_doubt(env, "their destination was abandoned");
             *lanes += 1;

@@ -116,6 +116,9 @@ pub(super) struct Reports {
     pub(super) heard_usage: Usage,
     pub(super) sent_usage: Usage,
     pub(super) usage_sent_ms: u64,
+    /// The ranges of borrowed messages that the home was last told of, and when.
+    pub(super) sent_borrowed: Vec<(Sequence, Sequence)>,
+    pub(super) borrowed_sent_ms: u64,
 }
 
 impl Pairing {

@@ -39,6 +39,17 @@ pub enum Reclaim<'a> {
     Unreadable,
 }
 
+/// Who has stored the entries of a lane.
+#[derive(Clone, Copy, Debug)]
+pub enum Receiver<'a> {
+    /// Another node, which owns them now.
+    Node,
+    /// Another node, for its consumers. The queue keeps the persistent entries until they are consumed.
+    Borrower,
+    /// A broker outside the cluster, so the entries have an outcome.
+    Bridge(&'a Actor),
+}
+
 /// The result of [`LanesMut::left`](crate::LanesMut::left).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Resolved {
@@ -59,10 +70,11 @@ impl Lanes {
         lane: LaneId,
         epoch: u64,
         numbers: Range<u64>,
-        bridge: Option<&Actor>,
+        receiver: Receiver<'_>,
         turn: &mut Turn<'_>,
     ) -> Resolved {
         let mut resolved = Resolved::default();
+        let mut lent = Vec::new();
         for run in self.release(lane, epoch, numbers, turn) {
             for sequence in sequences(&run) {
                 if run.tag == Handover::InDoubt {
@@ -70,7 +82,10 @@ impl Lanes {
                 }
 
                 let (level, place) = match (run.tag, entries.find_live(sequence)) {
-                    (Handover::Moving, _) => find_moving(&entries.base, sequence),
+                    (Handover::Moving, found) => {
+                        let (level, place, _) = found.expect("a moving entry is in its list");
+                        (level, place)
+                    }
                     // The reclaimed copy is still ready, so removing it avoids a duplicate.
                     (Handover::InDoubt, Some((level, place, State::Available))) => {
                         entries.transition_or_panic(level, place, Event::Leave, turn);
@@ -82,25 +97,38 @@ impl Lanes {
                     }
                 };
 
+                let packed = &entries.slot(level, place).packed;
                 resolved.count += 1;
-                resolved.bytes += entries.slot(level, place).packed.length();
-                if let Some(bridge) = bridge
-                    && entries.base.has_retention()
-                {
-                    entries.base.retain_forwarded(level, place, bridge, turn);
+                resolved.bytes += packed.length();
+                match receiver {
+                    Receiver::Borrower if packed.persistent() => {
+                        self.lent = (self.lent.0 + 1, self.lent.1 + packed.length());
+                        Run::single(sequence, sequence, Handover::Moving).append_to(&mut lent);
+                        continue;
+                    }
+                    Receiver::Bridge(bridge) if entries.base.has_retention() => {
+                        entries.base.retain_forwarded(level, place, bridge, turn);
+                    }
+                    _ => {}
                 }
                 entries.transition_or_panic(level, place, Event::Left, turn);
             }
         }
+
+        self.keep_lent(lane, lent, turn);
         resolved
     }
 
-    /// Takes back the entries of all lanes, whether or not the peers have them.
+    /// Takes back the entries of all lanes, whether or not the peers have them. Lent ones are left to their
+    /// borrowers.
     pub(crate) fn reclaim_all(
         &mut self,
         cx: &mut Context<'_, '_>,
         relocations: &mut Lazy<Relocations>,
     ) {
+        for lane in self.loan_lanes() {
+            self.release_lent(cx.entries, lane, 0..Sequence::MAX, cx.turn);
+        }
         while let Some((lane, epoch, numbers)) = self.first_run() {
             self.reclaim(cx, relocations, lane, epoch, numbers, Reclaim::Plain);
         }
@@ -227,7 +255,7 @@ fn reclaim_entry(
     }
 }
 
-fn find_moving(entries: &Entries, sequence: Sequence) -> (u8, Place) {
+pub(super) fn find_moving(entries: &Entries, sequence: Sequence) -> (u8, Place) {
     let (level, place, _) = entries
         .find_live(sequence)
         .expect("a moving entry is in its list");

@@ -1,6 +1,6 @@
 //! The calls for lanes that change a queue, other than the [departures](super::Departures).
 
-use super::{Arrival, Arrivals, Arrived, Backlog, LaneCursor, Lanes, Reclaim, Resolved};
+use super::{Arrival, Arrivals, Arrived, Backlog, LaneCursor, Lanes, Receiver, Reclaim, Resolved};
 use crate::context::Context;
 use crate::footprint::Lazy;
 use crate::indexed::IndexedEntries;
@@ -8,7 +8,6 @@ use crate::input::{Effect, Turn};
 use crate::marks::Marks;
 use crate::matching::Contents;
 use crate::relocate::Relocations;
-use crate::retention::Actor;
 use crate::transactions::Transactions;
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -78,20 +77,39 @@ impl LanesMut<'_> {
         turn: &mut Turn<'_>,
     ) -> Resolved {
         self.lanes
-            .left(self.entries, lane, epoch, numbers, None, turn)
+            .left(self.entries, lane, epoch, numbers, Receiver::Node, turn)
     }
 
-    /// As [`Self::left`], for entries that leave the cluster, and so have an outcome.
-    pub fn forwarded(
+    /// As [`Self::left`], for any receiver.
+    pub fn left_to(
         self,
-        bridge: &Actor,
+        receiver: Receiver<'_>,
         lane: LaneId,
         epoch: u64,
         numbers: Range<u64>,
         turn: &mut Turn<'_>,
     ) -> Resolved {
         self.lanes
-            .left(self.entries, lane, epoch, numbers, Some(bridge), turn)
+            .left(self.entries, lane, epoch, numbers, receiver, turn)
+    }
+
+    /// Removes the entries in a range that are lent over this [loan lane](packhorse_store::loan_lane).
+    pub fn release_lent(self, lane: LaneId, range: Range<Sequence>, turn: &mut Turn<'_>) {
+        self.lanes.release_lent(self.entries, lane, range, turn);
+    }
+
+    /// As [`Self::release_lent`], but takes the entries back, and returns their sequence numbers.
+    pub fn reclaim_lent(
+        self,
+        lane: LaneId,
+        range: Range<Sequence>,
+        how: Reclaim<'_>,
+        turn: &mut Turn<'_>,
+        out: &mut Vec<Effect>,
+    ) -> Vec<Sequence> {
+        let cx = &mut Context::new(self.entries, turn, out);
+        self.lanes
+            .reclaim_lent(cx, self.relocations, lane, range, how)
     }
 
     /// Takes entries back at their original positions, and returns their sequence numbers.

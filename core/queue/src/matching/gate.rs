@@ -211,6 +211,13 @@ impl Borrowed<'_> {
             .sum()
     }
 
+    /// Returns the ranges of the sequence numbers that those entries have at their lender.
+    pub fn ranges(self, lender: BrokerId) -> impl Iterator<Item = (Sequence, Sequence)> {
+        let runs = self.0.indexed().base.origins().iter_from(0);
+        runs.filter(move |run| Origin::lender(&run.tag) == Some(lender))
+            .map(|run| (run.value, run.value.saturating_add(run.count)))
+    }
+
     /// Returns a lender's first entry that no consumer or transaction holds, and whether it is
     /// known to be in a group.
     pub fn first_waiting(
@@ -230,7 +237,8 @@ impl Borrowed<'_> {
                 // The entry is paged, so it is waiting, but its flags are unknown.
                 return Some((sequence, false));
             };
-            let waits = matches!(state, State::Staged | State::Available | State::Moving)
+            let waits = matches!(state, State::Staged | State::Available)
+                || (state == State::Moving && self.0.lanes().loan_lane_of(sequence).is_none())
                 || (includes_delayed && entries.due_ms(level, sequence).is_some());
             if waits {
                 let flags = entries.slot(level, place).packed.head().flags;

@@ -159,7 +159,10 @@ pub(super) fn apply(
         }
 
         // The queue itself.
-        Input::Delete => queue.delete(turn, out),
+        Input::Delete => {
+            queue.lanes().forget_loan_lanes(turn);
+            queue.delete(turn, out)
+        }
         Input::Settings(settings) => queue.store_settings(settings, turn),
     }
     Answer::Nothing

@@ -1,5 +1,6 @@
 //! Exclusive consumers, groups, last values and duplicate ids across the nodes of a cluster.
 
+mod borrowers;
 mod bridges;
 mod duplicates;
 mod failures;

@@ -64,6 +64,11 @@ impl Gathering {
         }
     }
 
+    /// Makes all consumers wait for a recall.
+    pub(super) fn serve_nobody(&mut self) {
+        self.served.clear();
+    }
+
     pub(super) fn begin_command(&mut self) {
         self.has_new_command = true;
     }

@@ -98,6 +98,10 @@ impl Home {
         self.handover.is_some()
     }
 
+    pub(super) fn successor(&self) -> Option<BrokerId> {
+        self.handover.map(|handover| handover.successor)
+    }
+
     /// Returns whether new messages must wait for the next home.
     pub(super) fn is_closed(&self) -> bool {
         self.handover.is_some_and(|handover| handover.is_closed)
@@ -122,6 +126,9 @@ impl Home {
         self.direct_messages(visit, loans);
         if self.handover.is_none() {
             self.is_rearranging |= self.gathering.update(visit, loans);
+        } else {
+            // If the handover fails, consumers must wait for the messages that have moved.
+            self.gathering.serve_nobody();
         }
 
         if self.holder != former_holder {
@@ -505,6 +512,9 @@ impl Home {
     /// The backlog goes first, while producers go on. They wait only for what they have sent meanwhile.
     fn hand_over(&self, visit: &mut Visit<'_, '_>, loans: &Loans, handover: &mut Handover) -> bool {
         let successor = handover.successor;
+        if visit.latest_report(successor).takes_over {
+            visit.env.release_all_lent(successor);
+        }
         let Some(queue) = visit.env.queue() else {
             return false;
         };

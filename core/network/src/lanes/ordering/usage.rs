@@ -20,11 +20,6 @@ fn is_minor_change(queue: &Queue, before: Usage, after: Usage) -> bool {
         && is_minor(before.bytes.abs_diff(after.bytes), free_bytes)
 }
 
-/// Returns whether a queue has limits at which producers wait or are refused.
-fn stops_producers(queue: &Queue) -> bool {
-    queue.capacity().limited() && !queue.capacity().drops_oldest()
-}
-
 impl Visit<'_, '_> {
     /// Adds what the other nodes have reported to the queue's own usage, and reports to them.
     pub(super) fn share_usage(&mut self) {
@@ -33,7 +28,8 @@ impl Visit<'_, '_> {
         };
         let home = self.gate.home;
         let is_home = home == Some(self.env.broker());
-        let is_shared = stops_producers(queue);
+        let is_limited = queue.capacity().limited();
+        let drops_oldest = queue.capacity().drops_oldest();
 
         let mut elsewhere = (0, 0);
         for from in self.nodes() {
@@ -42,19 +38,33 @@ impl Visit<'_, '_> {
                 Some(report) => report.is_home && home == Some(from.session.peer()),
                 None => false,
             };
-            if is_shared && counts {
+            if is_limited && counts {
                 elsewhere.0 += from.reports.heard_usage.messages.min(u32::MAX.into());
                 elsewhere.1 += from.reports.heard_usage.bytes.min(1 << 56);
             }
         }
-        if queue.capacity().downstream() != elsewhere {
+
+        // The home counts the lent messages that it keeps by itself.
+        let (lent, lent_bytes) = queue.lanes().lent();
+        elsewhere.0 = elsewhere.0.saturating_sub(lent);
+        elsewhere.1 = match elsewhere.0 {
+            0 => 0,
+            _ => elsewhere.1.saturating_sub(lent_bytes),
+        };
+        let downstream = queue.capacity().downstream();
+        if drops_oldest {
+            // Only the home drops messages, so the queue's own limits must not see the others.
+            let remote_homes = self.env.queues.remote_homes_mut();
+            remote_homes.set_usage_at_home(self.env.id, std::mem::take(&mut elsewhere));
+        }
+        if downstream != elsewhere {
             let env = &mut *self.env;
             env.queues.change(env.cx, env.id, |queue, _, _| {
                 queue.capacity_mut().set_downstream(elsewhere)
             });
         }
 
-        if is_shared && let Some(home) = home {
+        if is_limited && let Some(home) = home {
             for at in 0..self.queue_lanes.pairings.len() {
                 self.report_usage(at, home);
             }
@@ -94,7 +104,9 @@ impl Visit<'_, '_> {
         let to = &mut self.queue_lanes.pairings[at];
         let sent = to.reports.sent_usage;
         let due_ms = to.reports.usage_sent_ms + MINOR_CHANGE_MS;
-        if sent != usage && (!is_minor_change(queue, sent, usage) || self.env.has_reached(due_ms)) {
+        // A node must not miss the messages that have just left it.
+        let may_wait = to.remote.supply == 0 && is_minor_change(queue, sent, usage);
+        if sent != usage && (!may_wait || self.env.has_reached(due_ms)) {
             to.reports.sent_usage = usage;
             to.reports.usage_sent_ms = self.env.now_ms();
             let target = to.remote_id;

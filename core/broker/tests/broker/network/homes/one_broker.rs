@@ -300,3 +300,28 @@ fn a_send_right_behind_a_commit_to_a_limited_queue_is_confirmed() {
         assert_eq!(mesh[B][producer].confirmed(link).len(), 1);
     });
 }
+
+#[test]
+fn a_move_pushes_nothing_out_at_the_home_of_its_target() {
+    clusters(|mesh| {
+        let settings = [
+            ("max_messages", "8"),
+            ("full", "drop-oldest"),
+            ("home", "c"),
+        ];
+        declare(mesh, &settings);
+        fill(mesh, C, 0..5);
+        send(mesh, A, "source", (5..30).map(Msg::new));
+        mesh.pass(100);
+
+        let command = packhorse_broker::Command::QueueMove {
+            from: "source".into(),
+            to: "q".into(),
+            limit: 100,
+        };
+        mesh[A].command(0, command);
+        mesh.pass(2_000);
+        assert_eq!(mesh.depths("source"), [22, 0, 0]);
+        assert_eq!(mesh.consume(B, "q", 500), fresh(0..8));
+    });
+}
