@@ -299,9 +299,11 @@ impl Operator<'_> {
             return Ok(slot);
         }
 
-        Err(Error::new(
-            ErrorKind::Full,
-            describe_full(queue, queue.capacity().full().unwrap_or(Limit::Bytes)),
-        ))
+        let limit = match queue.settings().limits.max_bytes {
+            Some(_) => Limit::Bytes,
+            None => Limit::Messages,
+        };
+        let limit = queue.capacity().full().unwrap_or(limit);
+        Err(Error::new(ErrorKind::Full, describe_full(queue, limit)))
     }
 }

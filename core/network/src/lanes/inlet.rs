@@ -303,7 +303,7 @@ impl Lanes {
             }),
 
             Frame::Borrowed { target, ranges } => self.at(host, target, |queue_lanes, env| {
-                queue_lanes.on_borrowed(env, from, &ranges)
+                queue_lanes.on_borrowed(env, from, ranges)
             }),
 
             Frame::DuplicateIds { target, ids } if from.is_cluster() => {

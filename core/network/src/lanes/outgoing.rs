@@ -62,6 +62,8 @@ pub(super) struct Outgoing {
     /// The bridge of the latest session, unless that led to another node of the cluster.
     bridge: Option<Actor>,
     source: Source,
+    /// The epoch of the latest confirmed message, and the number after it.
+    confirmed_below: (u64, u64),
     credit: Credit,
     window: u64,
     unconfirmed: VecDeque<UnconfirmedBatch>,
@@ -88,6 +90,7 @@ impl Outgoing {
             is_to_borrower: false,
             bridge: None,
             source: Source::default(),
+            confirmed_below: (0, 0),
             credit: Credit::default(),
             window: 0,
             unconfirmed: VecDeque::new(),
@@ -364,6 +367,15 @@ impl Outgoing {
             }
         }
 
+        // A target that was restored from a backup lacks messages that it has confirmed.
+        if let Response::Answer { epoch, floor } = response
+            && (phase, epoch) == (Phase::Proposed, self.source.epoch())
+            && floor > 0
+            && (self.source.used(), floor) < self.confirmed_below
+        {
+            env.reclaim_from_lost(self.id.peer);
+        }
+
         self.run(env, None, |source, out| source.handle(response, out));
         if self.meter.totals.confirmed_total > confirmed {
             self.meter.progress_ms = Some(env.now_ms());
@@ -502,6 +514,7 @@ impl Outgoing {
                     self.waiting_since_ms = env.now_ms();
                 }
                 Action::Write(SourceRecord::Left(epoch, numbers)) => {
+                    self.confirmed_below = (epoch, numbers.end);
                     let is_to_node = env.cx.members.others.contains_key(&self.id.peer);
                     let left = env.queues.change(env.cx, env.id, |queue, turn, _| {
                         let receiver = match &self.bridge {

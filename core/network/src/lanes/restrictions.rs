@@ -119,6 +119,8 @@ pub(super) struct Reports {
     /// The ranges of borrowed messages that the home was last told of, and when.
     pub(super) sent_borrowed: Vec<(Sequence, Sequence)>,
     pub(super) borrowed_sent_ms: u64,
+    /// The borrower's latest such list, until the home has acted on it.
+    pub(super) heard_borrowed: Option<Vec<(Sequence, Sequence)>>,
 }
 
 impl Pairing {

@@ -241,7 +241,10 @@ impl QueueLanes {
         let route = self.route_to(env, peer).map(|route| &self.pairings[route]);
         let is_gone = route.is_some_and(|pairing| pairing.is_remote_gone(peer_queue));
         let lane = &mut self.outgoing[at];
+        // Only a lane that is attached shows that a borrower has not lost what it was lent.
+        let has_lent = env.has_lent_to(peer);
         let is_drained = env.shared.draining
+            && !has_lent
             && env.ready() + route.map_or(0, |to| delayed(env, to)) + lane.moving() == 0;
         let wanted = route.filter(|pairing| {
             !is_gone && !is_drained && pairing.remote.refusal.is_none() && lane.released.is_none()
@@ -265,7 +268,7 @@ impl QueueLanes {
 
         if wanted.is_none() {
             lane.close(env, name);
-        } else if lane.moving() > 0 {
+        } else if lane.moving() > 0 || has_lent {
             lane.attach(env, name);
         }
 

@@ -5,7 +5,7 @@
 //! is its sequence number. It counts against the queue's limits. Operators see only the borrower's copy.
 
 use super::resolve::{Receiver, find_moving};
-use super::{Lanes, Reclaim, sequences};
+use super::{Lanes, Reclaim};
 use crate::context::Context;
 use crate::footprint::Lazy;
 use crate::indexed::IndexedEntries;
@@ -85,9 +85,8 @@ impl Lanes {
         range: Range<Sequence>,
         how: Reclaim<'_>,
     ) -> Vec<Sequence> {
-        let runs = self.handovers(lane).map(|(_, run)| run);
-        let runs = runs.filter(|run| run.first < range.end && range.start < run.keys().end);
-        let lent = runs.flat_map(sequences).filter(|at| range.contains(at));
+        let runs = self.handovers(lane).map(|(_, run)| run.keys());
+        let lent = runs.flat_map(|run| run.start.max(range.start)..run.end.min(range.end));
         let length_of = |sequence| {
             let (level, place) = find_moving(&cx.entries.base, sequence);
             cx.entries.slot(level, place).packed.length()

@@ -6,7 +6,8 @@ use super::{Role, Visit};
 use crate::lanes::Env;
 use crate::lanes::queue_lanes::QueueLanes;
 use packhorse_engine::mail::Session;
-use packhorse_lane::wire::Frame;
+use packhorse_lane::Phase;
+use packhorse_lane::wire::{Frame, LaneRefusal};
 use packhorse_model::{BrokerId, Sequence};
 use packhorse_queue::{Borrowed, Reclaim};
 use packhorse_store::loan_lane;
@@ -20,7 +21,8 @@ const LONG_LIST_MS: u64 = 20;
 const ALL: Range<Sequence> = 0..Sequence::MAX;
 
 impl Env<'_> {
-    fn has_lent_to(&self, borrower: BrokerId) -> bool {
+    /// Returns whether the queue keeps any entry for `borrower`.
+    pub(in crate::lanes) fn has_lent_to(&self, borrower: BrokerId) -> bool {
         let lane = loan_lane(self.id, borrower);
         self.queue()
             .is_some_and(|queue| queue.lanes().handovers(lane).next().is_some())
@@ -73,13 +75,13 @@ impl Env<'_> {
         reclaimed.map_or(0, |sequences| sequences.len() as u64)
     }
 
-    /// Takes back all that was lent to a node which is gone, and returns how many messages that are.
+    /// Takes back all that was lent to a node which has lost its data, and returns how many messages that are.
     pub(in crate::lanes) fn reclaim_from_lost(&mut self, borrower: BrokerId) -> u64 {
         let count = self.reclaim_lent(borrower, ALL, Reclaim::InDoubt);
         if count > 0 {
             self.warn(&format!(
-                "{count} messages are available again because the node that had borrowed them is \
-                 gone, and may be delivered twice"
+                "{count} messages are available again because the node that had borrowed them has \
+                 lost them, and may be delivered twice"
             ));
         }
         count
@@ -90,11 +92,26 @@ impl Visit<'_, '_> {
     /// Ends the keeping of messages whose loans have ended.
     pub(super) fn end_lent(&mut self, loans: &Loans) {
         let lanes = self.env.queue().map(|queue| queue.lanes().loan_lanes());
-        for lane in lanes.unwrap_or_default() {
-            if self.has_left(lane.peer) {
-                self.env.reclaim_from_lost(lane.peer);
-            } else if loans.is_open(lane.peer) != Some(true) {
-                self.env.release_all_lent(lane.peer);
+        for borrower in lanes.into_iter().flatten().map(|lane| lane.peer) {
+            if self.has_lost_its_queue(borrower) {
+                self.env.reclaim_from_lost(borrower);
+            } else if loans.is_open(borrower) != Some(true) {
+                self.env.release_all_lent(borrower);
+            } else {
+                self.queue_lanes.release_consumed(self.env, borrower);
+            }
+        }
+    }
+
+    /// Returns whether the queue to which messages were lent is gone, with its node or by a restore.
+    fn has_lost_its_queue(&self, borrower: BrokerId) -> bool {
+        let lanes = &self.queue_lanes;
+        match self.node(borrower) {
+            Some(to) => to.remote_exists && to.is_same_generation() && lanes.lane_of(to).is_none(),
+            // While a lane is left, the node has yet to be abandoned, which also counts the messages.
+            None => {
+                self.has_left(borrower)
+                    && lanes.outgoing.iter().all(|lane| lane.id.peer != borrower)
             }
         }
     }
@@ -147,26 +164,56 @@ impl QueueLanes {
         })
     }
 
-    /// Removes the lent messages that their borrower no longer has.
+    /// Returns whether a borrower can be believed that it no longer has a message. A node that was restored
+    /// from a backup lacks later ones without having consumed them, and its lane does not attach.
+    pub(super) fn trusts_borrower(&self, node: BrokerId) -> bool {
+        let Some(to) = self.pairing_to_node(node) else {
+            return false;
+        };
+        self.lane_of(to).is_some_and(|at| {
+            let lane = &self.outgoing[at];
+            match lane.source().phase() {
+                Phase::Active => lane.session == Some(to.session.id),
+                Phase::Conflict(_) => false,
+                _ => to.remote.refusal == Some(LaneRefusal::Draining),
+            }
+        })
+    }
+
+    /// Takes in the ranges of lent messages that a borrower still has.
     pub(in crate::lanes) fn on_borrowed(
-        &self,
+        &mut self,
         env: &mut Env<'_>,
         from: &Session,
-        ranges: &[(Sequence, Sequence)],
+        ranges: Vec<(Sequence, Sequence)>,
     ) {
+        if let Some(pairing) = self.pairing(from.id) {
+            pairing.reports.heard_borrowed = Some(ranges);
+            self.release_consumed(env, from.peer());
+        }
+    }
+
+    /// Removes the lent messages outside a borrower's latest list, once that can be believed.
+    fn release_consumed(&mut self, env: &mut Env<'_>, node: BrokerId) {
         // The list of an older session may lack messages that a newer one has confirmed.
-        let newest = self.pairing_to_node(from.peer());
-        if newest.is_none_or(|pairing| pairing.session.id != from.id) {
+        let Some(newest) = self.pairing_to_node(node).map(|to| to.session.id) else {
+            return;
+        };
+        if env.has_lent_to(node) && !self.trusts_borrower(node) {
             return;
         }
+        let heard = self
+            .pairing(newest)
+            .and_then(|to| to.reports.heard_borrowed.take());
+        let Some(ranges) = heard else { return };
 
         let mut start = 0;
-        let ends = ranges.iter().copied().chain([(Sequence::MAX, 0)]);
+        let ends = ranges.into_iter().chain([(Sequence::MAX, 0)]);
         let gaps = ends.filter_map(|(first, end)| {
             let gap = start..first;
             start = start.max(end);
             (!gap.is_empty()).then_some(gap)
         });
-        env.release_lent(from.peer(), gaps);
+        env.release_lent(node, gaps);
     }
 }

@@ -145,7 +145,9 @@ impl Loans {
             };
             if visit.node(node).is_some_and(is_empty) {
                 let in_transit = visit.queue_lanes.moving_to(node).unwrap_or(0);
-                if in_transit == 0 {
+                let is_believed =
+                    !visit.env.has_lent_to(node) || visit.queue_lanes.trusts_borrower(node);
+                if in_transit == 0 && is_believed {
                     loan.is_open = false;
                 }
             }
@@ -161,7 +163,8 @@ impl Loans {
                 .env
                 .queue()
                 .is_some_and(|queue| queue.indexed().peers().any(|peer| peer == node));
-            let stays = (loan.is_open || is_in_use) && !ends_all && !visit.has_left(node);
+            let has_left = visit.has_left(node) && !visit.env.has_lent_to(node);
+            let stays = (loan.is_open || is_in_use) && !ends_all && !has_left;
             if !stays {
                 let key = (visit.env.id, node).encode();
                 visit.env.cx.storage.set_meta(MetaKind::Loan, key, None);

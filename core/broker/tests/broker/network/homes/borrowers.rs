@@ -71,6 +71,39 @@ fn what_is_consumed_while_the_home_is_away_is_not_kept() {
 }
 
 #[test]
+fn a_borrower_that_is_restored_from_a_backup_loses_nothing() {
+    for has_borrowed_before in [false, true] {
+        clusters(|mesh| {
+            declare(mesh, &[("home", "a")]);
+            let consumer = Consumer::new(mesh, B, "q", 99);
+            if has_borrowed_before {
+                fill(mesh, A, [99]);
+                mesh.pass(100);
+                consumer.accept_all(mesh);
+            }
+            mesh.pass(1_000);
+            let snapshot = mesh.snapshot(B, B);
+
+            fill(mesh, A, 0..5);
+            mesh.pass(100);
+            mesh.start_on(B, snapshot);
+            mesh.pass(10_000);
+            if !has_borrowed_before {
+                assert!(mesh[A].alarms().contains(&"lane-stalled"));
+                isolate(mesh, B);
+                mesh.pass(15_000);
+                mesh.ask(A, NetworkCommand::AbandonPeer("b".into()))
+                    .unwrap();
+            }
+            assert_eq!(
+                consume(mesh, C),
+                Vec::from_iter((0..5).map(|number| (number, true)))
+            );
+        });
+    }
+}
+
+#[test]
 fn a_home_with_a_full_disk_takes_its_messages_back() {
     clusters(|mesh| {
         let consumer = lend(mesh);
